@@ -21,7 +21,7 @@ part instance-backups 3 'instance::*backup*' 'instance::*restore*'
 part instance-failover 3 'instance::*'
 part postgres-versions 1 check::postgres_16 check::postgres_18
 part connectors-java 2 'rights::connectors::kafka*' 'rights::connectors::opensearch*'
-part connectors-schemas 2 'rights::connectors::random_schemas::*' 'rights::discovery_corpus::*'
+part connectors-schemas 2 'rights::connectors::data_map::*' 'rights::connectors::random_schemas::*' 'rights::discovery_corpus::*'
 part connectors-other 3 'rights::connectors::*'
 part rights-desk 2 'rights::desk::*'
 part rights-load 1 'rights::ledger::scale::*' 'drill::*'
@@ -70,7 +70,7 @@ postgres_suites() {
   "$DOMICILE_TEST_POSTGRES_BIN/postgres" --version
   component_test instance || status=$?
   component_test rights ledger:: connectors::{postgres,sql_,alternative_identifiers,foreign_keys,opt_outs,quoted_names} \
-    connectors::{random_schemas,resolution,retention,unrelated_rows} "${excluded[@]}" || status=$?
+    connectors::{data_map,content_scan,random_schemas,resolution,retention,unrelated_rows} "${excluded[@]}" || status=$?
   return "$status"
 }
 

@@ -68,6 +68,8 @@ pub const TARGETS_READY: &str = "TargetsReady";
 pub const KEYS_PRESENT: &str = "KeysPresent";
 /// RightsWorkflow: the coverage scan found no omissions other than the accepted ones.
 pub const RULES_COMPLETE: &str = "RulesComplete";
+/// RightsWorkflow: the last content scans were complete and found no erased data subject.
+pub const ERASURES_VERIFIED: &str = "ErasuresVerified";
 /// RightsWorkflow: no request is waiting for manual review because it matched no data.
 pub const REVIEWED: &str = "Reviewed";
 /// RightsWorkflow: every open request can complete by its legal deadline.
@@ -214,6 +216,14 @@ pub mod reasons {
     pub const TARGET_RETIRED: &str = "TargetRetired";
     /// A target may hold personal data that is not covered by the rules.
     pub const RULES_LEAVE_OUT: &str = "RulesLeaveOut";
+    /// The file in a target's `rulesFrom` does not exist, or has another digest.
+    pub const RULES_FILE_MISSING: &str = "RulesFileMissing";
+    /// The file in a target's `rulesFrom` is malformed or too large.
+    pub const RULES_FILE_INVALID: &str = "RulesFileInvalid";
+    /// A content scan found identifiers of data subjects who were erased.
+    pub const ERASED_SUBJECTS_FOUND: &str = "ErasedSubjectsFound";
+    /// A target has had no content scan, or its last one failed or skipped data.
+    pub const SCAN_INCOMPLETE: &str = "ScanIncomplete";
     /// Some requests matched no data and are waiting for manual review.
     pub const IN_REVIEW: &str = "InReview";
     /// The encryption keys of a ledger that holds requests are missing or corrupt.

@@ -395,6 +395,12 @@ pub mod rights {
         format!("rights-{workflow}-ledger")
     }
 
+    /// Returns the read-only role of the content scan, which uses the certificate of [`Role::Worker`].
+    #[must_use]
+    pub fn scanner(workflow: &str) -> String {
+        format!("rights-{workflow}-scanner")
+    }
+
     /// The token audience that all workflows share.
     pub const SHARED_AUDIENCE: &str = "domicile";
     /// The key that holds the workflow's [`audience`] in the ConfigMap with its CA certificate.

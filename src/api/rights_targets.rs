@@ -13,6 +13,8 @@
 //!
 //! - `tables`: the settings for PostgreSQL and MySQL
 //! - `opt_outs`, `retention`: their rules for opt-outs and for rows that are exempt from erasure
+//! - `data_map`: their statements about all other data, and the scan that verifies those
+//! - `sql_rules`: their rules as one value, which a file can hold
 //! - `resolution`: the query that finds a data subject's account in a target
 //! - `manual`: the settings for systems without an API
 //! - `documents`: the settings for OpenSearch and MongoDB
@@ -27,12 +29,14 @@
 
 mod buckets;
 mod credentials;
+mod data_map;
 mod documents;
 mod manual;
 mod opt_outs;
 mod requirements;
 mod resolution;
 mod retention;
+mod sql_rules;
 mod system;
 mod tables;
 
@@ -42,12 +46,16 @@ use serde::{Deserialize, Serialize};
 
 pub use self::buckets::{AzureBlobTarget, GcsTarget, S3Target};
 pub use self::credentials::TargetLogin;
+pub use self::data_map::{
+    ConfigMapKeyRef, ContentScan, DataMapEntry, RulesFileStatus, RulesSource, SubjectData,
+};
 pub use self::documents::{CollectionErasure, IndexErasure, MongoDbTarget, OpenSearchTarget};
 pub use self::manual::ManualTarget;
 pub use self::opt_outs::{OptOutPurpose, OptOutRule};
 pub use self::requirements::{IdentifierRequirements, MissingIdentifiers};
 pub use self::resolution::{NoAccountAction, Resolution};
 pub use self::retention::RetainRule;
+pub use self::sql_rules::RulesFile;
 pub use self::system::{KafkaCluster, Service, System};
 pub use self::tables::{Comparison, ComparisonMode, MySqlTarget, PostgreSqlTarget, TableErasure};
 use crate::authentication::{AwsIam, ClientCertificate, OAuthClient};
@@ -226,12 +234,16 @@ impl Target {
                 erase: t.erase.clone(),
                 opt_out: t.opt_out.clone(),
                 retain: t.retain.clone(),
+                data_map: t.data_map.clone(),
+                content_scan: t.content_scan.clone().map(Box::new),
             }
         } else if let Some(t) = &self.mysql {
             System::MySql {
                 erase: t.erase.clone(),
                 opt_out: t.opt_out.clone(),
                 retain: t.retain.clone(),
+                data_map: t.data_map.clone(),
+                content_scan: t.content_scan.clone().map(Box::new),
             }
         } else if let Some(t) = &self.manual {
             System::Manual(t.clone())

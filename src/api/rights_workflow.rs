@@ -30,7 +30,7 @@ use super::privacy_data_store::Resources;
 use super::region::NameRef;
 use super::rights_desk::DeskSpec;
 use super::rights_mail::MailSpec;
-use super::rights_targets::{Resolution, Target};
+use super::rights_targets::{Resolution, RulesFileStatus, Target};
 use super::scheduling::Toleration;
 use super::schema::{conditions_schema, date_time_schema};
 use super::secrets::SecretRef;
@@ -62,7 +62,7 @@ use super::secrets::SecretRef;
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("self.targets.all(t, (!has(t.postgresql) || t.postgresql.erase.all(e, !has(e.where) || e.where.all(c, e.where[c] in self.identifiers))) && (!has(t.mysql) || t.mysql.erase.all(e, !has(e.where) || e.where.all(c, e.where[c] in self.identifiers))))")
+    validation = Rule::new("self.targets.all(t, (!has(t.postgresql) || !has(t.postgresql.erase) || t.postgresql.erase.all(e, !has(e.where) || e.where.all(c, e.where[c] in self.identifiers))) && (!has(t.mysql) || !has(t.mysql.erase) || t.mysql.erase.all(e, !has(e.where) || e.where.all(c, e.where[c] in self.identifiers))))")
         .message("the where field of a PostgreSQL or MySQL rule uses an undeclared identifier: correct the name, or add it to spec.identifiers").field_path(".targets"),
     validation = Rule::new("self.targets.all(t, (!has(t.opensearch) || t.opensearch.erase.all(e, e.where.all(c, e.where[c] in self.identifiers))) && (!has(t.mongodb) || t.mongodb.erase.all(e, e.where.all(c, e.where[c] in self.identifiers))))")
         .message("the where field of an OpenSearch or MongoDB rule uses an undeclared identifier: correct the name, or add it to spec.identifiers").field_path(".targets"),
@@ -623,7 +623,8 @@ pub struct RightsWorkflowStatus {
     /// privacy requests are available. `DeadlinesFeasible`: all deadlines can be met without exceeding the `max` of any worker pool.
     /// `Scaled`: each region has the workers needed to meet the deadlines. `BacklogKnown`: the operator could read the backlog from the
     /// ledger. `Hardened`: only tokens with the workflow's own audience are accepted. `ClustersAgree`: the workflow is the same in all
-    /// Kubernetes clusters of a multi-cluster ledger.
+    /// Kubernetes clusters of a multi-cluster ledger. `ErasuresVerified`: the last content scans were complete and found no erased data
+    /// subject.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "conditions_schema")]
     pub conditions: Vec<Condition>,
@@ -642,6 +643,12 @@ pub struct RightsWorkflowStatus {
     /// Summary of the open privacy requests, as of the last time that the operator read the ledger.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backlog: Option<Backlog>,
+
+    /// The rules file that is in force for each target with `rulesFrom`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64))]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub rules_files: Vec<RulesFileStatus>,
 }
 
 /// An identifier that was renamed or removed.

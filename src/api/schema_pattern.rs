@@ -35,17 +35,7 @@ impl<'a> SchemaPattern<'a> {
     /// PostgreSQL or Domicile.
     #[must_use]
     pub fn matches(self, schema: &str) -> bool {
-        if is_system_schema(schema) {
-            return false;
-        }
-        let mut parts = self.0.split(WILDCARD);
-        let (prefix, suffix) = (parts.next(), parts.next_back());
-        let middle = schema
-            .strip_prefix(prefix.unwrap_or_default())
-            .and_then(|rest| rest.strip_suffix(suffix.unwrap_or_default()));
-        let unmatched = middle
-            .and_then(|middle| parts.try_fold(middle, |rest, part| Some(rest.split_once(part)?.1)));
-        unmatched.is_some()
+        !is_system_schema(schema) && matches_wildcards(self.0, schema)
     }
 
     /// Returns whether a schema name can match both patterns. Only their ends can conflict, because
@@ -58,6 +48,21 @@ impl<'a> SchemaPattern<'a> {
         let suffixes = a.rev().zip(b.rev()).take_while(is_literal);
         prefixes.chain(suffixes).all(|(a, b)| a == b)
     }
+}
+
+/// Returns whether `text` matches `pattern`, in which `*` stands for any text.
+#[must_use]
+pub fn matches_wildcards(pattern: &str, text: &str) -> bool {
+    let mut parts = pattern.split(WILDCARD);
+    let (Some(prefix), Some(suffix)) = (parts.next(), parts.next_back()) else {
+        return pattern == text;
+    };
+    let middle = text
+        .strip_prefix(prefix)
+        .and_then(|rest| rest.strip_suffix(suffix));
+    middle
+        .and_then(|middle| parts.try_fold(middle, |rest, part| Some(rest.split_once(part)?.1)))
+        .is_some()
 }
 
 /// Returns whether a schema belongs to PostgreSQL or Domicile, so that no rule may reach it.

@@ -76,6 +76,8 @@ pub struct SecretKeyRef {
 pub mod files {
     /// Connection URL.
     pub const URL: &str = "url";
+    /// Connection URL for the content scan.
+    pub const SCAN_URL: &str = "scan-url";
     /// PEM-encoded CA certificates for verifying the server.
     pub const CA: &str = "ca.crt";
     /// SASL username.

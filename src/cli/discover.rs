@@ -1,4 +1,4 @@
-//! `kubectl domicile discover`: drafts erasure rules from the catalog of a PostgreSQL database,
+//! `kubectl domicile discover`: drafts erasure rules from the catalog of a SQL database,
 //! checks existing rules for drift, or counts the rows that they would change. It never writes to
 //! the database or to the cluster.
 //!
@@ -22,9 +22,7 @@ use super::explain::read_manifests;
 use super::identifier_args::read_identifiers;
 use super::output::print_text;
 use super::terminal_text::TerminalText;
-use domicile_api::rights_targets::RetainRule;
-use domicile_erasure::opt_out::find_stricter_comparisons;
-use domicile_erasure::{Connector as _, Subject, discovery, withhold};
+use domicile_erasure::{Subject, discovery};
 use domicile_requests::model::{Finding, Severity};
 
 /// The exit status if a check finds drift, or a dry run finds that the erasure would fail.
@@ -56,9 +54,12 @@ pub struct DiscoverCommand {
     /// shell history. Can be repeated.
     #[arg(long, value_name = "NAME[=VALUE]", requires = "dry_run")]
     identifier: Vec<String>,
-    /// Target in FILE to use. Required with --url-env if FILE has targets for several PostgreSQL databases.
+    /// Target in FILE to use. Required with --url-env if FILE has targets for several databases.
     #[arg(long, value_name = "[WORKFLOW/]NAME", requires = "manifests")]
     target: Option<String>,
+    /// Rules file of the target's `rulesFrom`, if FILE does not include its ConfigMap.
+    #[arg(long, value_name = "PATH", requires = "manifests")]
+    rules_file: Option<PathBuf>,
     #[command(flatten)]
     database: DatabaseArgs,
 }
@@ -84,8 +85,11 @@ impl DiscoverCommand {
 
     async fn print_draft(&self) -> anyhow::Result<ExitCode> {
         let database = self.database.locate().await?;
+        let target = manifests::resolve(&serde_json::from_value(
+            serde_json::json!({"name": "app", "type": "PostgreSQL", "postgresql": {}}),
+        )?)?;
         let schema = database
-            .inspect(&[], async |c| c.read_schema().await)
+            .inspect(async |address| address.connector(&target).read_schema().await)
             .await?;
         let draft = discovery::draft(&schema, self.subject.as_deref())?;
         print_text(&draft.to_yaml(&database.workflow_settings()))?;
@@ -98,10 +102,10 @@ impl DiscoverCommand {
     }
 
     async fn check_drift(&self, path: &Path) -> anyhow::Result<ExitCode> {
-        let targets = self.read_targets(path)?;
+        let mut targets = self.read_targets(path)?;
         let database = self.database.locate().await?;
         let mut status = ExitCode::SUCCESS;
-        for target in &targets {
+        for target in &mut targets {
             let findings = check_target(&database, target)
                 .await
                 .with_context(|| format!("failed to check target {target}"))?;
@@ -118,24 +122,24 @@ impl DiscoverCommand {
             path.as_os_str() != "-" || self.identifier.iter().all(|i| i.contains('=')),
             "standard input cannot supply both the manifests and an identifier; pass a file to --dry-run"
         );
-        let targets = self.read_targets(path)?;
-        if let Some(message) = targets.iter().find_map(|t| t.unknown_fields.first()) {
-            bail!("{message}");
+        let mut targets = self.read_targets(path)?;
+        for target in &mut targets {
+            target.reject_unknown_fields()?;
+            target.load_rules()?;
         }
-        let erase = targets.iter().flat_map(|target| &target.postgresql.erase);
-        let retain = targets.iter().flat_map(|target| &target.postgresql.retain);
-        let names = erase
-            .flat_map(|rule| rule.columns.values())
-            .chain(retain.flat_map(|rule| rule.columns.values()))
-            .map(String::as_str)
-            .collect();
+        let names = Vec::from_iter(
+            targets
+                .iter()
+                .flat_map(|target| target.resolved.system.required()),
+        );
+        let names = names.iter().map(String::as_str).collect();
         let identifiers = &read_identifiers(&self.identifier, &names, "the rules use")?;
         let database = self.database.locate().await?;
         let mut status = ExitCode::SUCCESS;
         for target in &targets {
-            let dry_run = database.inspect(&target.postgresql.erase, async |connector| {
-                connector
-                    .dry_run(Subject { identifiers }, &target.postgresql.retain)
+            let dry_run = database.inspect(async |address| {
+                address
+                    .dry_run(&target.resolved, Subject { identifiers })
                     .await
             });
             let dry_run = dry_run.await.with_context(|| format!("target {target}"))?;
@@ -150,51 +154,58 @@ impl DiscoverCommand {
     fn read_targets(&self, path: &Path) -> anyhow::Result<Vec<DeclaredTarget>> {
         let targets = manifests::parse_targets(&read_manifests(path)?)
             .with_context(|| format!("failed to parse {}", path.display()))?;
-        manifests::select_targets(
+        let mut targets = manifests::select_targets(
             targets,
             self.target.as_deref(),
             self.database.store.as_deref(),
-        )
+        )?;
+        if let Some(path) = &self.rules_file {
+            let mut with_file = targets
+                .iter_mut()
+                .filter(|target| target.spec.rules_source().is_some());
+            let (Some(target), None) = (with_file.next(), with_file.next()) else {
+                bail!(
+                    "--rules-file needs exactly one target with rulesFrom; select it with --target"
+                );
+            };
+            target.rules_file = Some(
+                std::fs::read(path)
+                    .with_context(|| format!("failed to read {}", path.display()))?,
+            );
+        }
+        Ok(targets)
     }
 }
 
-/// Compares all of a target's rules with the database, and returns the most severe finding first.
+/// Returns the findings that need attention, the most severe first.
 async fn check_target(
     database: &Database<'_>,
-    target: &DeclaredTarget,
+    target: &mut DeclaredTarget,
 ) -> anyhow::Result<Vec<Finding>> {
-    let rules = &target.postgresql;
-    let drift = database.inspect(&rules.erase, async |c| {
-        c.check_drift(&target.name, &rules.retain, &target.accepted)
-            .await
+    ensure!(
+        database.is_mysql() == target.spec.mysql.is_some(),
+        "the URL is for another type of database than the target"
+    );
+    let mut findings = Vec::new();
+    match target.load_rules() {
+        Ok(()) => {
+            findings = database
+                .inspect(async |address| address.check(target.context()).await)
+                .await?;
+        }
+        Err(error) => target.errors.push(format!("{error:#}")),
+    }
+    findings.retain(|finding| {
+        let is_accepted = finding.declared.is_some()
+            || target
+                .accepted
+                .iter()
+                .any(|a| finding.matches_acceptance(&a.omission));
+        finding.severity == Severity::Blocking || !is_accepted
     });
-    let blocking = |detail: String| Finding::new(Severity::Blocking, detail);
-    let mut findings = Vec::from_iter(target.unknown_fields.iter().cloned().map(blocking));
-    findings.extend(drift.await?);
-    if !target.withhold.is_empty() {
-        let mut exported = rules.erase.clone();
-        exported.extend(rules.retain.iter().map(RetainRule::to_table_rule));
-        let tables = withhold::table_names(&target.withhold);
-        let catalog = database.inspect(&exported, async |c| c.table_columns(&tables).await);
-        let catalog = catalog.await?;
-        let resolved = withhold::resolve(&target.withhold, &withhold::Layout::Tables, &catalog);
-        findings.extend(resolved.err().map(|error| blocking(error.detail)));
-    }
-    if let Some(resolution) = &target.resolution {
-        let finding = database.inspect(&[], async |c| c.check_resolution(resolution).await);
-        findings.extend(finding.await?);
-    }
-    if !rules.opt_out.is_empty() {
-        let finding = database.inspect(&[], async |c| {
-            c.check_opt_out_rules(&rules.opt_out, &rules.erase).await
-        });
-        findings.extend(finding.await?);
-    }
-    findings.extend(find_stricter_comparisons(
-        &rules.opt_out,
-        &rules.erase,
-        "public",
-    ));
-    findings.sort_by_key(|finding| finding.severity);
-    Ok(findings)
+    let errors = target
+        .errors
+        .iter()
+        .map(|error| Finding::new(Severity::Blocking, error));
+    Ok(errors.chain(findings).collect())
 }

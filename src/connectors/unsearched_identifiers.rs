@@ -29,6 +29,7 @@ pub fn report_unsearched(inner: Box<dyn Connector>, target: &Target) -> Box<dyn 
     Box::new(UnsearchedReporter {
         inner,
         requirements,
+        coverage: is_sql.then(|| target.system.data_map().map_or("heuristic", |_| "data map")),
     })
 }
 
@@ -37,11 +38,14 @@ pub fn report_unsearched(inner: Box<dyn Connector>, target: &Target) -> Box<dyn 
 struct UnsearchedReporter {
     inner: Box<dyn Connector>,
     requirements: IdentifierRequirements,
+    /// For a SQL target, how omissions are detected.
+    coverage: Option<&'static str>,
 }
 
 impl UnsearchedReporter {
     /// Records the identifiers that the target's rules use and that this request lacks.
     fn annotate(&self, subject: Subject<'_>, evidence: &mut Evidence) {
+        evidence.extend(self.coverage.map(|kind| Fact::Coverage(kind.into())));
         let has_identifier = |name: &str| subject.identifiers.has(name);
         let unsearched = self.requirements.unsearched(has_identifier);
         if !unsearched.is_empty() {

@@ -17,14 +17,14 @@ use futures::future::BoxFuture;
 use serde_json::Value;
 
 use self::redaction::{Redactor, covers};
-use self::secrets::{SecretScanner, unwithheld_secrets};
+use self::secrets::SecretScanner;
 use domicile_erasure::export::{ExportWriter, TableColumns};
 use domicile_erasure::guards::ErasureGuards;
-use domicile_erasure::withhold::{Layout, Selector, cursors, resolve, table_names};
+use domicile_erasure::withhold::{Layout, Selector, check, cursors, resolve, table_names};
 use domicile_erasure::{Connector, Presence, Residue, Subject, SubjectResults};
 use domicile_requests::evidence::{Evidence, Fact};
 use domicile_requests::export_omissions::WITHHOLD_ALL;
-use domicile_requests::model::{Finding, Severity};
+use domicile_requests::model::Finding;
 use domicile_requests::workflow_file::Target;
 use domicile_shared::target_error::TargetError;
 
@@ -91,11 +91,8 @@ impl WithholdingConnector {
     async fn check_rules(&self) -> Result<Vec<Finding>, TargetError> {
         let mut findings = self.inner.check().await?;
         let catalog = self.read_catalog().await?;
-        match resolve(&self.entries, &self.layout, &catalog) {
-            Err(failure) => findings.insert(0, Finding::new(Severity::Blocking, failure.detail)),
-            Ok(_) if self.withholds_all() => {}
-            Ok(selectors) => findings.extend(unwithheld_secrets(&catalog, &selectors)),
-        }
+        findings.extend(check(&self.entries, &self.layout, &catalog));
+        findings.sort_by_key(|finding| finding.severity);
         Ok(findings)
     }
 }

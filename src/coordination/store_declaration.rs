@@ -86,6 +86,7 @@ pub fn merge_into(store: &mut PrivacyDataStore, view: &ClusterView) -> Result<()
                 Some(entry) => {
                     entry.ledger |= access.ledger;
                     entry.owner_login |= access.owner_login;
+                    entry.content_scan |= access.content_scan;
                     entry.databases.extend(access.databases);
                     entry.databases.sort();
                     entry.databases.dedup();

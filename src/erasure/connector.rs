@@ -15,8 +15,9 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::export::{ExportWriter, TableColumns};
 use crate::guards::{ErasureGuards, TargetVersion};
-use domicile_api::rights_targets::OptOutPurpose;
-use domicile_requests::evidence::{Evidence, Fact};
+use crate::schema::Schema;
+use domicile_api::rights_targets::{OptOutPurpose, RulesFile};
+use domicile_requests::evidence::{Counts, Evidence, Fact};
 use domicile_requests::model::{CorrectionValues, Finding, Identifiers, Severity};
 use domicile_requests::workflow_file::{Resolution, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
@@ -45,6 +46,15 @@ pub fn merge_results<T>(
             .unwrap_or_else(|| Err(missing_result_error())),
     });
     merged.collect()
+}
+
+/// Returns the row counts of an erasure. For a large schema, it omits the tables without rows, which would
+/// be most of each request's record.
+pub(crate) fn erased_rows(mut counts: Counts) -> Fact {
+    if counts.len() > RulesFile::MAX_INLINE_RULES {
+        counts.retain(|_, count| *count > 0);
+    }
+    Fact::Rows(counts)
 }
 
 /// Returns the error for a data subject without a result, who must not count as erased.
@@ -122,6 +132,14 @@ pub trait Connector: Send + Sync {
         match self.inner() {
             Some(inner) => inner.read_version(),
             None => Box::pin(std::future::ready(Ok(None))),
+        }
+    }
+
+    /// Reads all tables and keys of a SQL target.
+    fn read_schema(&self) -> BoxFuture<'_, Result<Schema, TargetError>> {
+        match self.inner() {
+            Some(inner) => inner.read_schema(),
+            None => unsupported("this type of target has no tables"),
         }
     }
 

@@ -68,7 +68,7 @@ pub fn unlisted_parents(graph: &RuleGraph<'_>) -> BTreeSet<u32> {
 }
 
 /// Returns the tables in which an erasure deletes or anonymizes the data subject's own rows.
-fn erased_tables(graph: &RuleGraph<'_>) -> BTreeSet<u32> {
+pub(crate) fn erased_tables(graph: &RuleGraph<'_>) -> BTreeSet<u32> {
     let listed = graph.rules.iter().map(|listed| listed.table);
     let cascading = graph.cascades().into_iter().map(|key| key.child);
     listed
@@ -100,15 +100,30 @@ pub fn findings(graph: &RuleGraph<'_>, columns: &ColumnsByTable) -> Vec<Finding>
     });
     let references =
         (0..graph.rules.len()).filter_map(|index| ambiguous_reference(graph, index, &erased));
-    let mut objects = BTreeSet::new();
-    let omissions = children
-        .chain(parents)
-        .chain(references)
-        .filter(|finding| objects.insert(finding.about.clone()));
+    let mut findings = Vec::new();
+    merge_omissions(&mut findings, children.chain(parents).chain(references));
     let advice = cascade_advice(graph).into_iter();
-    omissions
-        .chain(advice.map(|detail| Finding::new(Severity::Advice, detail)))
-        .collect()
+    findings.extend(advice.map(|detail| Finding::new(Severity::Advice, detail)));
+    findings
+}
+
+/// Adds omissions to `findings`. One about an object that is already reported only makes the earlier one
+/// block erasures, if it does.
+pub fn merge_omissions(findings: &mut Vec<Finding>, omissions: impl IntoIterator<Item = Finding>) {
+    let named = findings
+        .iter()
+        .enumerate()
+        .filter(|(_, f)| f.severity == Severity::Omission);
+    let mut positions = BTreeMap::from_iter(named.map(|(index, f)| (f.name().to_owned(), index)));
+    for omission in omissions {
+        let position = *positions
+            .entry(omission.name().to_owned())
+            .or_insert(findings.len());
+        match findings.get_mut(position) {
+            Some(earlier) => earlier.blocks_erasure |= omission.blocks_erasure,
+            None => findings.push(omission),
+        }
+    }
 }
 
 /// Returns omissions for the uncovered foreign keys that make the database reject a deletion. Only
@@ -145,7 +160,7 @@ fn omission(object: String, detail: String) -> Finding {
 }
 
 /// Formats the columns of a key as a `follow` or `referencedBy` map that names `table`.
-fn format_key_map(key: &ForeignKey<'_>, table: &str) -> String {
+pub(crate) fn format_key_map(key: &ForeignKey<'_>, table: &str) -> String {
     let entries = key
         .columns
         .iter()
@@ -153,7 +168,7 @@ fn format_key_map(key: &ForeignKey<'_>, table: &str) -> String {
     format!("{{{}}}", entries.collect::<Vec<_>>().join(", "))
 }
 
-fn follow_remedy(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> String {
+pub(crate) fn follow_remedy(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> String {
     format!(
         "add a rule for {} with follow: {}. If the rows belong to other data subjects, also set clearColumns: [{}]",
         graph.table_name(key.child),
@@ -177,7 +192,10 @@ fn omission_name(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> String {
 /// row.
 fn erasure_unlinks(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
     let mut rules = graph.own_rules_of(key.parent).peekable();
-    let unlinks_on_delete = key.constraint.on_delete == OnDelete::Unlink;
+    let unlinks_on_delete = matches!(
+        key.constraint.on_delete,
+        OnDelete::Unlink | OnDelete::Unenforced
+    );
     if rules.peek().is_none() {
         return unlinks_on_delete;
     }
@@ -204,19 +222,29 @@ fn uncovered_child(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> Option<Findin
     let mut rules = graph.own_rules_of(key.parent);
     let anonymized = rules.any(|(_, rule)| !rule.clear_columns.is_empty());
     // Otherwise the database deletes the rows too, or rejects the erasure.
-    let rows_remain = anonymized || key.constraint.on_delete == OnDelete::Unlink;
+    let is_unenforced = !anonymized && key.constraint.on_delete == OnDelete::Unenforced;
+    let rows_remain = anonymized || is_unenforced || key.constraint.on_delete == OnDelete::Unlink;
     // If both tables hold the subject's own rows, such as an order and its address, each table's
     // rules decide what is erased.
     let has_own_rules = graph.has_own_rows(key.child) && !graph.identifies_subjects(key.parent);
     if !rows_remain || has_own_rules || graph.is_covered(key) {
         return None;
     }
-    let outcome = if anonymized { "anonymized" } else { "deleted" };
+    let outcome = match (anonymized, is_unenforced) {
+        (true, _) => "anonymized",
+        (_, true) => "deleted, because the foreign key is not enforced",
+        _ => "deleted",
+    };
     let detail = format!(
         "rows of {child} refer to {parent} by {columns}, and are not erased when the data subject's row in {parent} is {outcome}: {}",
         follow_remedy(graph, key)
     );
-    Some(omission(omission_name(graph, key), detail))
+    let finding = omission(omission_name(graph, key), detail);
+    Some(if is_unenforced {
+        finding.deferrable_since_49()
+    } else {
+        finding
+    })
 }
 
 /// Returns an omission if the row that a data subject's row refers to by `key` may hold personal

@@ -4,41 +4,31 @@
 //! A drafted rule is *active* only if foreign keys show that it changes nothing but the data
 //! subject's own rows. Every other rule is a guess, which the draft comments out under `DECIDE`.
 //!
-//! - `schema`: the tables, columns and keys of a database
-//! - `vocabulary`: guesses from its name what a table or column holds
 //! - `subject`: finds the table of data subjects and its identifiers
-//! - `links`: the references between tables, declared or guessed
 //! - `ownership`: decides whether rows belong to the data subject alone
 //! - `anonymization`: chooses the columns to clear and their replacement values
 //! - `planner`: proposes the rules
 //! - `account_lookup`: proposes `spec.resolve`
 //! - `yaml`: formats the draft as a `RightsWorkflow`
-//! - `drift`: reports personal data that a workflow's rules miss
 
 mod account_lookup;
 mod anonymization;
-pub(crate) mod drift;
-mod links;
 mod ownership;
 mod planner;
-pub(crate) mod schema;
 mod subject;
-mod vocabulary;
 mod yaml;
 
 use std::fmt;
 
 use self::account_lookup::AccountLookup;
-pub use self::schema::Schema;
 use self::subject::{SubjectTable, collapse_tenants};
 pub use self::yaml::WorkflowSettings;
+use crate::schema::{MAX_KEY_COLUMNS, Schema};
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::schema_pattern::SchemaPattern;
 
 /// The CRD's limit on the rules of a target.
 const MAX_RULES: usize = 64;
-/// The CRD's limit on the columns in `where`, `follow` and `referencedBy`.
-const MAX_KEY_COLUMNS: usize = 4;
 
 /// The proposed rules for one database.
 #[derive(Clone, Debug)]

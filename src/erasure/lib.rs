@@ -18,7 +18,12 @@
 //! - [`rule_graph`]: table rules combined with the database's primary and foreign keys
 //! - [`joins`]: derives and checks the joins between rules
 //! - [`coverage`]: finds personal data that the rules miss
-//! - [`discovery`]: drafts rules from a database's catalog, and checks rules for drift
+//! - [`schema`], `reach`: all tables of a SQL database, and what the rules do to them
+//! - `data_map`, `guessed_omissions`: the omissions with and without a data map
+//! - `function_source`: guesses which tables a trigger reads and writes
+//! - [`target_check`]: all checks of a target
+//! - [`inspection`]: connectors for a user's own login
+//! - [`discovery`]: drafts rules and a data map
 //! - [`secret_names`]: recognizes names that suggest a secret
 //! - [`dry_run`]: counts the rows that an erasure would change
 //! - [`cascade_export`]: plans the export of rows that only `ON DELETE CASCADE` reaches
@@ -51,6 +56,7 @@ pub mod grantor;
 pub mod guards;
 pub mod identifier_formats;
 pub mod identifiers;
+pub mod inspection;
 pub mod joins;
 pub mod opt_out;
 pub mod polymorphic_columns;
@@ -59,18 +65,24 @@ pub mod resolution;
 pub mod retention;
 pub mod row_keys;
 pub mod rule_graph;
+pub mod schema;
 pub mod secret_names;
+pub mod target_check;
 pub mod tenants;
 pub mod withhold;
 
+mod data_map;
+mod function_source;
+mod guessed_omissions;
 mod legacy_text;
 mod mysql;
 mod postgresql;
+mod reach;
 mod retaining_connector;
 mod table_name_matching;
 
 pub use connector::{Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults};
 pub use export::ExportWriter;
-pub use mysql::MySqlConnector;
+pub use mysql::{MySqlAddress, MySqlConnector};
 pub use postgresql::{PostgreSqlConnector, ReplayableRules, SocketAddress};
 pub use retaining_connector::apply_retention;

@@ -13,6 +13,7 @@
 //! - `retention`: counts the rows that `retain` rules keep
 //! - `checks`: tests the rules against the live server
 //! - [`catalog`]: parses the table definitions
+//! - `schema`: reads the definitions of all tables
 //! - [`rules`]: resolves the rules against those definitions
 //! - `related_tables`: reads the tables that foreign keys link to the rules' tables
 //! - [`row_query`]: finds candidate rows
@@ -46,6 +47,7 @@ mod resolution;
 mod retention;
 mod row_query;
 mod rules;
+mod schema;
 mod shared_rows;
 mod table_columns;
 mod url;
@@ -60,6 +62,7 @@ use tokio::sync::Mutex;
 
 use self::catalog::{Catalog, ForeignKeyRows, QualifiedName};
 use self::connection::MySqlConnection;
+pub use self::login::MySqlAddress;
 use self::login::MySqlLogin;
 use self::related_tables::FOREIGN_KEYS_MAX_AGE;
 use self::rules::{ResolvedRule, qualified_name, resolve_rules};
@@ -71,6 +74,7 @@ use crate::credentials::CredentialsVersion;
 use crate::export::{ExportWriter, TableColumns};
 use crate::guards::{ErasureGuards, TargetVersion};
 use crate::opt_out::{SqlOptOuts, apply_opt_outs, check_opt_outs};
+use crate::schema::Schema;
 use domicile_api::rights_targets::{IdentifierRequirements, OptOutPurpose, TableErasure};
 use domicile_api::table_name;
 use domicile_requests::evidence::Evidence;
@@ -132,6 +136,7 @@ impl MySqlConnector {
             login: MySqlLogin {
                 credentials_dir: credentials_dir.join(&target.name),
                 settings: target.login.clone(),
+                address: None,
             },
             rules: rules.to_vec(),
             requirements: target.system.requirements(),
@@ -145,6 +150,13 @@ impl MySqlConnector {
             writes_opt_outs: false,
             retained: None,
         }
+    }
+
+    /// Connects to `address` instead of the URL in the target's credentials.
+    #[must_use]
+    pub fn with_address(mut self, address: MySqlAddress) -> Self {
+        self.login.address = Some(address);
+        self
     }
 
     /// Returns the data subjects whose identifiers are usable, and a result slot for every input.
@@ -287,6 +299,10 @@ impl Connector for MySqlConnector {
         guards: ErasureGuards<'a>,
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         self.erase_subjects(subjects, guards).boxed()
+    }
+
+    fn read_schema(&self) -> BoxFuture<'_, Result<Schema, TargetError>> {
+        self.read_all_tables().boxed()
     }
 
     fn read_version(&self) -> BoxFuture<'_, Result<Option<TargetVersion>, TargetError>> {

@@ -81,13 +81,6 @@ impl SqlOptOuts {
         })
     }
 
-    fn default_schema(&self) -> &'static str {
-        match self.system {
-            System::PostgreSql { .. } => "public",
-            _ => "",
-        }
-    }
-
     fn select_rules(&self, purposes: &[OptOutPurpose]) -> Vec<&OptOutRule> {
         // A table rule without values would delete the rows.
         let rules = self
@@ -170,7 +163,7 @@ impl SqlOptOuts {
         subjects: &[Subject<'_>],
         results: &mut SubjectResults<Evidence>,
     ) -> Result<(), TargetError> {
-        let widen = |rule| widen_comparisons(rule, &self.erase, self.default_schema());
+        let widen = |rule| widen_comparisons(rule, &self.erase, self.system.default_schema());
         for rule in rules.iter().flat_map(widen) {
             let message = format!(
                 "the data subject has a row in {} that lacks the values in `set`, and the rule compares more strictly than \
@@ -255,7 +248,7 @@ pub async fn check_opt_outs(
     findings.extend(find_stricter_comparisons(
         opt_outs.system.opt_out_rules(),
         &opt_outs.erase,
-        opt_outs.default_schema(),
+        opt_outs.system.default_schema(),
     ));
     Ok(findings)
 }

@@ -95,6 +95,7 @@ use crate::grantor::Grantor;
 use crate::guards::{ErasureGuards, TargetVersion};
 use crate::opt_out::{SqlOptOuts, apply_opt_outs, check_opt_outs};
 use crate::rds_iam::{RdsLogin, UrlLogin};
+use crate::schema::Schema;
 use crate::tenants::{ExpandedRules, TenantSchemas};
 use domicile_api::authentication::AwsIam;
 use domicile_api::rights_targets::{
@@ -232,9 +233,12 @@ impl PostgreSqlConnector {
     /// Creates a connector for discovery and dry runs. Its role does not need the privileges to
     /// erase.
     #[must_use]
-    pub fn for_inspection(address: PgConnector, rules: &[TableErasure]) -> Self {
-        let source = ConnectionSource::Inspection(Arc::new(address));
-        Self::from_rules(source, rules, ConnectorLimits::default())
+    pub fn for_inspection(
+        address: Arc<PgConnector>,
+        rules: &[TableErasure],
+        limits: ConnectorLimits,
+    ) -> Self {
+        Self::from_rules(ConnectionSource::Inspection(address), rules, limits)
     }
 
     /// Declares that the caller only reads through this connector, so that its role does not need
@@ -277,6 +281,8 @@ impl PostgreSqlConnector {
                 erase: rules.to_vec(),
                 opt_out: Vec::new(),
                 retain: Vec::new(),
+                data_map: None,
+                content_scan: None,
             },
         };
         Self::from_source(source, &target, rules, limits)
@@ -657,6 +663,10 @@ impl Connector for PostgreSqlConnector {
                 .await
         }
         .boxed()
+    }
+
+    fn read_schema(&self) -> BoxFuture<'_, Result<Schema, TargetError>> {
+        self.read_all_tables().boxed()
     }
 
     fn read_version(&self) -> BoxFuture<'_, Result<Option<TargetVersion>, TargetError>> {

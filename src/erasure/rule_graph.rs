@@ -51,6 +51,8 @@ pub enum OnDelete {
     Cascade,
     /// `SET NULL` or `SET DEFAULT`.
     Unlink,
+    /// The key is `NOT ENFORCED`, or its triggers are disabled, so the rows remain as they are.
+    Unenforced,
 }
 
 /// How much of a table the worker's role can read, in all of its rows.

@@ -11,8 +11,10 @@
 use std::collections::BTreeSet;
 
 use crate::export::TableColumns;
+use crate::secret_names::is_secret_name;
 use domicile_api::table_name::{split, split_path};
 use domicile_requests::export_omissions::WITHHOLD_ALL;
+use domicile_requests::model::{Finding, Severity};
 use domicile_requests::workflow_file::System;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -278,4 +280,46 @@ pub fn cursors<'a>(
             rest: &s.field,
         })
         .collect()
+}
+
+/// Bounds the size of the evidence and of the advice.
+pub const MAX_REPORTED: usize = 30;
+
+/// Reports an invalid entry, or else the columns that look like secrets and are not withheld.
+#[must_use]
+pub fn check(entries: &[String], layout: &Layout, catalog: &[TableColumns]) -> Option<Finding> {
+    match resolve(entries, layout, catalog) {
+        Err(failure) => Some(Finding::new(Severity::Blocking, failure.detail)),
+        Ok(_) if entries.iter().any(|entry| entry == WITHHOLD_ALL) => None,
+        Ok(selectors) => unwithheld_secrets(catalog, &selectors),
+    }
+}
+
+/// Returns advice about exported columns that look like secrets and are not withheld.
+fn unwithheld_secrets(catalog: &[TableColumns], selectors: &[Selector<'_>]) -> Option<Finding> {
+    let mut names = BTreeSet::new();
+    for table in catalog.iter().filter(|table| table.exported) {
+        for column in table.columns.iter().filter(|column| is_secret_name(column)) {
+            if !selectors.iter().any(|s| s.matches_column(table, column)) {
+                names.insert(format!("{}.{}", quote(&table.table), quote(column)));
+            }
+        }
+    }
+    let names: Vec<String> = names.into_iter().take(MAX_REPORTED).collect();
+    (!names.is_empty()).then(|| {
+        let advice = format!(
+            "access requests export columns that look like secrets: {}. Add them to the target's withhold list",
+            names.join(", ")
+        );
+        Finding::new(Severity::Advice, advice)
+    })
+}
+
+/// Quotes a table or column name if an entry would otherwise split it.
+#[must_use]
+pub fn quote(name: &str) -> String {
+    match name.contains(['.', '"']) {
+        true => format!("\"{}\"", name.replace('"', "\"\"")),
+        false => name.to_owned(),
+    }
 }

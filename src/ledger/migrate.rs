@@ -82,6 +82,7 @@ const MIGRATIONS: &[Migration] = &[
     (46, "outcome_filter", ""),
     (47, "plain_erasures", ""),
     (48, "load_of_cleanup", ""),
+    (49, "data_map", include_str!("migrations/0049_data_map.sql")),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

@@ -61,6 +61,7 @@ pub mod progress;
 pub mod proxy_secret;
 pub mod reader;
 pub mod references;
+pub mod schema_validation;
 pub mod selectors;
 pub mod service_accounts;
 pub mod settings;
@@ -69,6 +70,7 @@ pub mod store_database;
 pub mod triggers;
 pub mod unparsable;
 pub mod work_queue;
+pub mod yaml_positions;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

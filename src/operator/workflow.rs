@@ -22,6 +22,7 @@
 //! - `key_pins`: makes the ledger of a multi-cluster store refuse superseded keys
 //! - `desk`: checks the desk's Secrets and plans the rotation of its cookie keys
 //! - `referenced_secrets`: the user-provided Secrets that the spec references
+//! - `rules_file`, `effective_rules`: the rules that targets take from ConfigMaps
 //! - `store_copies`: the targets in which account lookups run too
 //! - `locality`: the Kubernetes cluster of each pool and target, if the ledger spans several
 //! - `clusters` and `agreement`: the state that those clusters share, and their differences
@@ -47,6 +48,7 @@ pub mod clusters;
 pub mod controller_state;
 pub mod coverage;
 pub mod desk;
+pub mod effective_rules;
 pub mod key_material;
 pub mod key_pins;
 pub mod keys;
@@ -60,7 +62,8 @@ mod orphaned_bindings;
 pub mod plan;
 pub mod referenced_secrets;
 pub mod report;
-mod rule_checks;
+pub mod rule_checks;
+pub mod rules_file;
 pub mod scaling;
 pub mod shared_keys;
 pub mod step;
@@ -112,7 +115,7 @@ const QUEUE: QueueConfig = QueueConfig {
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(20);
 const FIRST_READ_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The requeue interval while a referenced Secret is missing. Such Secrets are not watched.
+/// The requeue interval while a referenced Secret or rules file is missing. Those are not watched.
 const MISSING_SECRET_INTERVAL: Duration = Duration::from_secs(10);
 /// The minimum interval between checks for workflows affected by a change to related objects.
 const TRIGGER_INTERVAL: Duration = Duration::from_millis(500);
@@ -321,7 +324,9 @@ async fn get_workflow(
 
 fn next_reconcile(draft: &StatusDraft, otherwise: Requeue) -> Requeue {
     let mut condition_reasons = draft.conditions.iter().map(|v| v.reason);
-    if condition_reasons.any(|r| r == reasons::CREDENTIALS_MISSING) {
+    if condition_reasons
+        .any(|r| [reasons::CREDENTIALS_MISSING, reasons::RULES_FILE_MISSING].contains(&r))
+    {
         Requeue::After(MISSING_SECRET_INTERVAL)
     } else {
         otherwise

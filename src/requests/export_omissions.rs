@@ -179,7 +179,9 @@ pub(crate) fn list_export_omissions(steps: &[StepView]) -> Vec<ExportOmission> {
             let accepted = omission.accepted.as_ref();
             // A finding about erasure can name a table that the export has read.
             let exported_rows = evidence.rows().unwrap_or_default().remove(&omission.about);
-            if exported_rows.is_none() && accepted.is_none_or(|a| a.reason != "NobodyInIt") {
+            if exported_rows.is_none()
+                && accepted.is_none_or(|a| a.reason != "NobodyInIt" && !a.exported)
+            {
                 let reason = accepted.and_then(|a| a.because.as_deref());
                 add(Some(&omission.about), not_searched(reason));
             }

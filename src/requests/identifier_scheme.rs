@@ -56,6 +56,7 @@ impl IdentifierScheme {
                     erase,
                     opt_out,
                     retain,
+                    ..
                 } => {
                     let others = opt_out.iter().map(OptOutRule::to_table_rule);
                     let others = others.chain(retain.iter().map(RetainRule::to_table_rule));

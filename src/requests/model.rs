@@ -386,6 +386,16 @@ pub struct Finding {
         skip_serializing_if = "std::ops::Not::not"
     )]
     pub blocks_erasure: bool,
+    /// For a deferrable omission that a later ledger schema than 23 introduced, that version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<i32>,
+    /// The data map's statement about the omission, which accepts it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared: Option<Acceptance>,
+    /// Whether this advice guesses an omission from a name. It fails a drift check, but must not stall
+    /// requests.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub suspected: bool,
 }
 
 impl Finding {
@@ -399,6 +409,9 @@ impl Finding {
             legacy_detail: None,
             deferrable: false,
             blocks_erasure: false,
+            since: None,
+            declared: None,
+            suspected: false,
         }
     }
 
@@ -407,6 +420,13 @@ impl Finding {
     pub fn deferrable(mut self) -> Self {
         self.deferrable = true;
         self
+    }
+
+    /// Makes the finding deferrable for the targets that existed before ledger schema 49.
+    #[must_use]
+    pub fn deferrable_since_49(mut self) -> Self {
+        self.since = Some(49);
+        self.deferrable()
     }
 
     /// Returns the name by which the omission is accepted: the object's name, or else `detail`,
@@ -466,7 +486,7 @@ pub struct Omission {
 }
 
 /// The justification for accepting an omission.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Acceptance {
     /// A reason code. Kept as a string, because a newer release may use a code that this one does
     /// not know.
@@ -474,6 +494,9 @@ pub struct Acceptance {
     /// A free-text explanation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub because: Option<String>,
+    /// Whether only erasures omit the data, and exports include it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub exported: bool,
 }
 
 impl Acceptance {
@@ -481,6 +504,8 @@ impl Acceptance {
     /// which no user has accepted. Requests close and their evidence lists the omission, but it
     /// still awaits an administrator's decision.
     pub const PENDING_REVIEW: &'static str = "PendingReview";
+    /// The reason for a place that the data map declares as `Possible`.
+    pub const POSSIBLE_DATA: &'static str = "PossibleData";
 }
 
 /// The severity of a finding, from most to least severe.

@@ -9,7 +9,11 @@
 //! The file contains no secrets. Credentials are mounted as separate files.
 
 use std::collections::BTreeMap;
+use std::io::{self, Read as _};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use flate2::Compression;
+use flate2::read::{GzDecoder, GzEncoder};
 use jiff::Timestamp;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
@@ -19,7 +23,7 @@ use sha2::{Digest as _, Sha256};
 use crate::model::PrivacyRequestKind;
 use domicile_api::rights_desk::RequestKind;
 use domicile_api::rights_mail::MailSpec;
-use domicile_api::rights_targets::{self, TableErasure};
+use domicile_api::rights_targets::{self, RulesFile, TableErasure};
 use domicile_api::rights_workflow::{AcceptedOmission, FormerIdentifier, NobodyFound, Regime};
 use domicile_api::schema_pattern::SchemaPattern;
 use domicile_rules::deadlines::may_require_approval;
@@ -150,6 +154,57 @@ struct V2Section {
     targets: Vec<Target>,
 }
 
+/// Like [`V2_KEY`], for a workflow with a data map, a content scan or a large set of rules.
+pub const V3_KEY: &str = "v3";
+/// Longer target lists are compressed, because a ConfigMap holds only 1 MiB.
+const MAX_PLAIN_TARGETS_BYTES: usize = 64 << 10;
+const MAX_TARGETS_BYTES: u64 = 64 << 20;
+
+#[derive(Serialize, Deserialize)]
+struct V3Section {
+    revision: i64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    targets: Vec<Target>,
+    /// Replaces `targets` with their JSON, compressed with gzip and encoded in Base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    compressed: Option<String>,
+}
+
+impl V3Section {
+    fn new(revision: i64, targets: Vec<Target>) -> io::Result<Self> {
+        let json = serde_json::to_vec(&targets)?;
+        let mut section = Self {
+            revision,
+            targets,
+            compressed: None,
+        };
+        if json.len() > MAX_PLAIN_TARGETS_BYTES {
+            let mut bytes = Vec::new();
+            GzEncoder::new(&json[..], Compression::default()).read_to_end(&mut bytes)?;
+            (section.targets, section.compressed) =
+                (Vec::new(), Some(BASE64_STANDARD.encode(bytes)));
+        }
+        Ok(section)
+    }
+
+    fn decompress(mut self) -> io::Result<V2Section> {
+        if let Some(text) = self.compressed {
+            let (bytes, mut json) = (
+                BASE64_STANDARD.decode(text).map_err(io::Error::other)?,
+                Vec::new(),
+            );
+            GzDecoder::new(&bytes[..])
+                .take(MAX_TARGETS_BYTES)
+                .read_to_end(&mut json)?;
+            self.targets = serde_json::from_slice(&json)?;
+        }
+        Ok(V2Section {
+            revision: self.revision,
+            targets: self.targets,
+        })
+    }
+}
+
 /// The layout of `workflow.json`.
 #[derive(Serialize, Deserialize)]
 struct WorkflowFile {
@@ -157,6 +212,8 @@ struct WorkflowFile {
     v1: Workflow,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     v2: Option<V2Section>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    v3: Option<V3Section>,
 }
 
 impl Workflow {
@@ -208,6 +265,14 @@ impl Workflow {
     /// steps, the ledger adds them.
     pub fn to_json(&self) -> serde_json::Result<String> {
         let mut v1 = self.clone();
+        if self.targets.iter().any(Target::uses_v3_features) {
+            let v3 = V3Section::new(
+                std::mem::take(&mut v1.revision),
+                std::mem::take(&mut v1.targets),
+            );
+            let (v2, v3) = (None, Some(v3.map_err(serde_json::Error::io)?));
+            return serde_json::to_string_pretty(&WorkflowFile { v1, v2, v3 });
+        }
         // Resolution can leave a request without identifiers that old workers expect at any target.
         v1.targets
             .retain(|target| self.resolve.is_none() && !target.uses_v2_features());
@@ -215,13 +280,14 @@ impl Workflow {
             revision: std::mem::take(&mut v1.revision),
             targets: self.targets.clone(),
         });
-        serde_json::to_string_pretty(&WorkflowFile { v1, v2 })
+        serde_json::to_string_pretty(&WorkflowFile { v1, v2, v3: None })
     }
 
-    /// Parses `workflow.json` in either format.
+    /// Parses `workflow.json` in any format.
     pub fn from_json(text: &str) -> serde_json::Result<Self> {
-        let WorkflowFile { v1, v2 } = serde_json::from_str(text)?;
-        Ok(match v2 {
+        let WorkflowFile { v1, v2, v3 } = serde_json::from_str(text)?;
+        let v3 = v3.map(V3Section::decompress).transpose();
+        Ok(match v3.map_err(serde_json::Error::io)?.or(v2) {
             Some(V2Section { revision, targets }) => Self {
                 revision,
                 targets,
@@ -298,6 +364,14 @@ impl Target {
             || self.system.handles(RequestKind::OptOut)
             || self.system.handles(RequestKind::Correction)
             || !self.system.retain_rules().is_empty()
+    }
+
+    /// Returns whether format 2 workers (commit 62968f6f) would ignore a field of the target, or its rules
+    /// may need compression.
+    fn uses_v3_features(&self) -> bool {
+        self.system.data_map().is_some()
+            || self.system.content_scan().is_some()
+            || self.table_rules().len() > RulesFile::MAX_INLINE_RULES
     }
 
     /// Returns a digest of the target's rules (which select a data subject's data) and of the

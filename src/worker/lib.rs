@@ -320,10 +320,12 @@ impl Worker {
                 stop.cancel();
             }
         }
+        // A new target's first check must see the other targets and the account lookup.
+        active.workflow_tx.send_replace(workflow.clone());
         for target in changes.to_start {
             self.start_target(active, target, keys, tasks);
         }
-        active.workflow_tx.send_replace(workflow.clone());
+
         active.workflow = workflow;
         self.restart_operation_loops(active, keys, tasks);
     }

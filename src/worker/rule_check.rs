@@ -25,6 +25,7 @@ use super::maintenance;
 use super::metrics::Metrics;
 use super::step_outcome::failure_scope;
 use domicile_connectors::guards::TargetVersion;
+use domicile_connectors::target_check::{TargetChecker, TargetContext, is_transient};
 use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::{Ledger, LedgerError, UPDATE_BATCH_SIZE};
 use domicile_requests::model::{Finding, Severity};
@@ -148,12 +149,19 @@ pub struct RuleChecker {
 impl RuleChecker {
     /// Checks the rules periodically until the future is dropped.
     pub async fn run(self) {
-        let mut history = CheckHistory::default();
+        let has_data_map = self.target.system.data_map().is_some();
+        let mut history = CheckHistory {
+            has_data_map,
+            ignored_failure: has_data_map,
+            ..CheckHistory::default()
+        };
         let mut reported: Option<(Vec<Finding>, BootInstant)> = None;
         let mut reschedule_pending = false;
+        let mut checker = TargetChecker::default();
         loop {
             let mut version = None;
-            let result = tokio::time::timeout(CHECK_TIMEOUT, self.check(&mut version)).await;
+            let result =
+                tokio::time::timeout(CHECK_TIMEOUT, self.check(&mut checker, &mut version)).await;
             let timed_out = |_| {
                 let seconds = CHECK_TIMEOUT.as_secs();
                 let message =
@@ -164,7 +172,7 @@ impl RuleChecker {
             let is_scanned = result.is_ok();
             let is_identified =
                 (is_scanned || version.is_some()) && self.report_system(version.as_ref()).await;
-            if !is_scanned {
+            if !is_scanned && !has_data_map {
                 // Unblock the loops, so that the waiting steps report the error immediately.
                 self.rules_checked.send_replace(true);
             }
@@ -211,20 +219,19 @@ impl RuleChecker {
     /// Reads `version` first, so that a migration during the check makes it outdated.
     async fn check(
         &self,
+        checker: &mut TargetChecker,
         version: &mut Option<TargetVersion>,
     ) -> Result<Vec<Finding>, TargetError> {
         *version = self.connector.read_version().await?;
-        let mut findings = self.connector.check().await?;
-        let resolution = self.workflow.borrow().resolve.clone();
-        // A lookup without data subjects checks the table, its columns and the privileges.
-        if let Some(resolution) = resolution.filter(|r| r.target == self.target.name)
-            && let Err(error) = self.connector.resolve(&resolution, &[]).await
-            && !is_transient(error.reason)
-        {
-            let detail = format!("spec.resolve cannot be applied: {}", error.detail);
-            findings.push(Finding::new(Severity::Blocking, detail));
-        }
-        Ok(findings)
+        let workflow = self.workflow.borrow().clone();
+        let context = TargetContext {
+            target: &self.target,
+            resolution: workflow.resolve.as_ref(),
+            all_targets: &workflow.targets,
+        };
+        checker
+            .check(&*self.connector, context, version.as_ref())
+            .await
     }
 
     /// Reports which system the target leads to, and returns whether the call succeeded. A target
@@ -384,6 +391,8 @@ struct CheckHistory {
     failing_streak: u32,
     /// A transient failure has been ignored since the last completed check.
     ignored_failure: bool,
+    /// No request may close under a data map that was never compared with the database.
+    has_data_map: bool,
 }
 
 /// The consequences of one check.
@@ -432,8 +441,15 @@ impl CheckHistory {
                     FailureReason::Credentials => MAX_LOGIN_RETRY_INTERVAL,
                     _ => self.next_failing_interval(),
                 };
-                let finding = Finding::new(Severity::Blocking, failure.detail);
-                (vec![finding], false, delay)
+                let mut findings = vec![Finding::new(Severity::Blocking, failure.detail)];
+                if self.has_data_map && self.completed_checks == 0 {
+                    let detail = "the data map has not been compared with the database: see the workflow's TargetsReady condition";
+                    findings.push(Finding {
+                        blocks_erasure: true,
+                        ..Finding::new(Severity::Omission, detail).with_object("unchecked data map")
+                    });
+                }
+                (findings, false, delay)
             }
         };
         self.has_result = true;
@@ -447,22 +463,6 @@ impl CheckHistory {
             .min(MAX_FAILING_INTERVAL);
         self.failing_streak = self.failing_streak.saturating_add(1);
         delay
-    }
-}
-
-/// Returns whether a failure may resolve without intervention.
-fn is_transient(reason: FailureReason) -> bool {
-    match reason {
-        FailureReason::Unreachable
-        | FailureReason::Timeout
-        | FailureReason::Locked
-        | FailureReason::StillThere
-        | FailureReason::Protocol => true,
-        FailureReason::Credentials
-        | FailureReason::Missing
-        | FailureReason::Identifier
-        | FailureReason::LegalHold
-        | FailureReason::Refused => false,
     }
 }
 

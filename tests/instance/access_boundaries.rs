@@ -69,6 +69,8 @@ pub fn worker_connector(fixture: &Fixture, node: &Node, rules: &str) -> Box<dyn 
             erase: serde_json::from_str(rules).unwrap(),
             opt_out: Vec::new(),
             retain: Vec::new(),
+            data_map: None,
+            content_scan: None,
         },
     };
     domicile::connectors::build_connector(&target, &tls, &tls, &worker, ConnectorLimits::default())

@@ -176,6 +176,8 @@ async fn opt_out(node: &Node, name: &str, column: &str) {
             erase: Vec::new(),
             opt_out: vec![serde_json::from_value(rule).unwrap()],
             retain: Vec::new(),
+            data_map: None,
+            content_scan: None,
         },
     };
     let limits = ConnectorLimits::default();

@@ -2,6 +2,7 @@
 //! and tests specific to each target type.
 
 mod alternative_identifiers;
+mod data_map;
 mod erasure_guards;
 mod foreign_keys;
 pub mod kafka;
@@ -58,6 +59,7 @@ pub mod s3;
 mod s3_faults;
 mod s3_versions;
 mod signals;
+pub mod sql_fixture;
 mod sql_logins;
 mod sql_withholding;
 mod storage_backups;

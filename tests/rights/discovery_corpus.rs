@@ -6,8 +6,8 @@ mod changed_rows;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use domicile::erasure::PostgreSqlConnector;
 use domicile::erasure::discovery::{self, Draft, DraftError};
+use domicile::erasure::{Connector as _, PostgreSqlConnector};
 use domicile_test_support::bench_results::{BenchResult, format_table};
 use serde::Deserialize;
 

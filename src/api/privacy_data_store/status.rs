@@ -171,7 +171,7 @@ pub struct RightsAccess {
 
     /// Tables in the application database that the workflow's workers read or erase from.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 1024))]
+    #[schemars(length(max = 4096))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub tables: Vec<TableAccess>,
 
@@ -195,6 +195,11 @@ pub struct RightsAccess {
     /// application's triggers, then cannot connect to the ledger. Unset for the workers of earlier releases.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ledger_login: bool,
+
+    /// Whether the workflow scans the content of the application database. The role `rights-WORKFLOW-scanner` can then read all of its
+    /// tables.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub content_scan: bool,
 }
 
 impl RightsAccess {
@@ -235,7 +240,7 @@ pub struct TableAccess {
 
     /// Columns that workers overwrite when a rule clears a row's personal data instead of deleting the row, or records an opt-out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 128), inner(length(min = 1, max = 64)))]
+    #[schemars(length(max = 1600), inner(length(min = 1, max = 64)))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub clear_columns: Vec<String>,
 

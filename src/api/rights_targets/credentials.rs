@@ -94,6 +94,10 @@ impl Target {
                 (files::CA, t.ca_from.as_ref()),
             ]);
         }
+        sources.push((
+            files::SCAN_URL,
+            self.content_scan().and_then(|scan| scan.url_from.as_ref()),
+        ));
         if let Some(t) = &self.redis {
             sources.extend([
                 (files::URL, Some(&t.url_from)),

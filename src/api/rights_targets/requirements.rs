@@ -198,9 +198,7 @@ impl<Store> System<Store> {
     /// Returns the identifiers that some rules for this SQL database need.
     #[must_use]
     pub fn table_requirements(&self, rules: &[TableErasure]) -> IdentifierRequirements {
-        // MySQL's default database is unknown here, because only the target's URL names it.
-        let is_postgres = matches!(self, Self::PostgreSql { .. });
-        IdentifierRequirements::from_table_rules(rules, if is_postgres { "public" } else { "" })
+        IdentifierRequirements::from_table_rules(rules, self.default_schema())
     }
 
     /// Returns the identifiers that an erasure or an export needs at this target.

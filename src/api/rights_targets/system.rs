@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    CollectionErasure, IndexErasure, ManualTarget, OptOutRule, RetainRule, SaslMechanism,
-    TableErasure, Topic,
+    CollectionErasure, ContentScan, DataMapEntry, IndexErasure, ManualTarget, OptOutRule,
+    RetainRule, SaslMechanism, TableErasure, Topic,
 };
 use crate::object_storage::{ObjectStore, Provider};
 use crate::rights_desk::RequestKind;
@@ -32,6 +32,12 @@ pub enum System<Store> {
         /// Rules for rows that are exported but not erased.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         retain: Vec<RetainRule>,
+        /// Statements about the data that the rules do not erase.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        data_map: Option<Vec<DataMapEntry>>,
+        /// Set if the content scan is enabled.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        content_scan: Option<Box<ContentScan>>,
     },
     /// A MySQL or MariaDB database, reached at the URL in the target's credentials.
     #[serde(rename = "MySQL")]
@@ -44,6 +50,12 @@ pub enum System<Store> {
         /// Rules for rows that are exported but not erased.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         retain: Vec<RetainRule>,
+        /// Statements about the data that the rules do not erase.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        data_map: Option<Vec<DataMapEntry>>,
+        /// Set if the content scan is enabled.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        content_scan: Option<Box<ContentScan>>,
     },
     /// A MongoDB database, reached at the URL in the target's credentials.
     #[serde(rename = "MongoDB")]
@@ -203,6 +215,7 @@ impl<Store> System<Store> {
             Self::Webhook(s) if s.opt_out_url.is_some() || s.correct_url.is_some() => {
                 json!([erasure, s.opt_out_url, s.correct_url])
             }
+            _ if self.data_map().is_some() => json!([erasure, opt_out, retain, self.data_map()]),
             // This JSON is hashed in existing ledgers and must not change.
             _ if opt_out.is_empty() && retain.is_empty() => erasure,
             _ => json!([erasure, opt_out, retain]),

@@ -7,11 +7,14 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{OptOutRule, RetainRule, SecretSource};
+use super::{ContentScan, DataMapEntry, OptOutRule, RetainRule, RulesSource, SecretSource};
 use crate::authentication::AwsIam;
 use crate::region::NameRef;
 use crate::schema::{clear_with_schema, follow_schema, only_schema, where_schema};
 use crate::{table_name, text};
+
+const ONE_SOURCE_RULE: &str = "has(self.rulesFrom) ? !(has(self.erase) || has(self.optOut) || has(self.retain) || has(self.dataMap)) : has(self.erase)";
+const ONE_SOURCE_MESSAGE: &str = "set either erase or rulesFrom: with rulesFrom, move erase, optOut, retain and dataMap into its file";
 
 /// A rule that selects a data subject's rows in one table and defines how they are erased.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,6 +155,7 @@ pub enum ComparisonMode {
 #[x_kube(
     validation = Rule::new("has(self.urlFrom) || (!has(self.caFrom) && !has(self.awsIam))").message("caFrom and awsIam apply only with urlFrom: remove them, because Domicile manages the credentials for a store")
 )]
+#[x_kube(validation = Rule::new(ONE_SOURCE_RULE).message(ONE_SOURCE_MESSAGE))]
 pub struct PostgreSqlTarget {
     /// Reference to the PrivacyDataStore, in the same namespace, to erase from. The target's regions are taken from the store, and Domicile
     /// manages the credentials. Set either `storeRef` or `urlFrom`.
@@ -173,7 +177,8 @@ pub struct PostgreSqlTarget {
     pub aws_iam: Option<AwsIam>,
 
     /// Rules that select a data subject's rows. List every table that holds personal data, including tables that are linked by foreign
-    /// keys.
+    /// keys. Required unless `rulesFrom` is set.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(min = 1, max = 64))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub erase: Vec<TableErasure>,
@@ -190,11 +195,28 @@ pub struct PostgreSqlTarget {
     #[schemars(length(max = 16))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub retain: Vec<RetainRule>,
+
+    /// Statements about the tables, columns and foreign keys that the rules do not erase. With a data map, anything that is neither covered
+    /// by a rule nor declared here is an omission. If unset, omissions are guessed from names and keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 256))]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub data_map: Option<Vec<DataMapEntry>>,
+
+    /// YAML file that holds `erase`, `optOut`, `retain` and `dataMap` instead of this object, with room for 2,048 erasure rules. While the
+    /// file is missing or invalid, the last valid rules stay in force.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rules_from: Option<RulesSource>,
+
+    /// Enables the content scan, which reads all tables to verify the rules and past erasures.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content_scan: Option<ContentScan>,
 }
 
 /// A MySQL or MariaDB target. Rows are erased in one transaction, in foreign key order.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new(ONE_SOURCE_RULE).message(ONE_SOURCE_MESSAGE))]
 pub struct MySqlTarget {
     /// Reference to the Secret that holds the connection URL: `mysql://USER:PASSWORD@HOST/DATABASE`.
     pub url_from: SecretSource,
@@ -209,7 +231,8 @@ pub struct MySqlTarget {
     pub aws_iam: Option<AwsIam>,
 
     /// Rules that select a data subject's rows. List every table that holds personal data, including tables that are linked by foreign
-    /// keys.
+    /// keys. Required unless `rulesFrom` is set.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(min = 1, max = 64))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub erase: Vec<TableErasure>,
@@ -226,4 +249,20 @@ pub struct MySqlTarget {
     #[schemars(length(max = 16))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub retain: Vec<RetainRule>,
+
+    /// Statements about the tables, columns and foreign keys that the rules do not erase. With a data map, anything that is neither covered
+    /// by a rule nor declared here is an omission. If unset, omissions are guessed from names and keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 256))]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub data_map: Option<Vec<DataMapEntry>>,
+
+    /// YAML file that holds `erase`, `optOut`, `retain` and `dataMap` instead of this object, with room for 2,048 erasure rules. While the
+    /// file is missing or invalid, the last valid rules stay in force.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rules_from: Option<RulesSource>,
+
+    /// Enables the content scan, which reads all tables to verify the rules and past erasures.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content_scan: Option<ContentScan>,
 }

@@ -20,6 +20,8 @@ fn each_table_needs_the_identifiers_of_its_columns() {
     let system = ExternalSystem::PostgreSql {
         opt_out: Vec::new(),
         retain: Vec::new(),
+        data_map: None,
+        content_scan: None,
         store: None,
         erase: vec![
             table("customers", &[("id", "customerId")]),

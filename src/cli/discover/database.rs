@@ -1,4 +1,4 @@
-//! Connects `discover` to a PostgreSQL database.
+//! Connects `discover` to a PostgreSQL or MySQL database.
 //!
 //! A store is reached through a port-forward to its primary, as the owner of the application
 //! database. The superuser is not used, because a dry run can call operators that the application
@@ -9,14 +9,17 @@ use std::path::PathBuf;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, ResourceExt as _};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
 
 use crate::ClusterArgs;
 use crate::lookup::get_store;
-use crate::port_forward::start_port_forward;
-use domicile_api::rights_targets::TableErasure;
+use crate::port_forward::start_quiet_port_forward;
 use domicile_api::{PrivacyDataStore, names};
-use domicile_erasure::PostgreSqlConnector;
+use domicile_erasure::MySqlAddress;
 use domicile_erasure::discovery::WorkflowSettings;
+use domicile_erasure::inspection::DatabaseAddress;
 use domicile_operator::store::{primary, remote_clusters};
 use domicile_shared::postgres::PgConnector;
 use domicile_shared::target_error::TargetError;
@@ -27,7 +30,7 @@ pub struct DatabaseArgs {
     /// Name of the PrivacyDataStore whose application database to read.
     #[arg(required_unless_present = "url_env", conflicts_with_all = ["url_env", "ca_file"])]
     pub store: Option<String>,
-    /// Environment variable with the postgresql:// URL of a database to read instead of a store. Needs no Kubernetes cluster.
+    /// Environment variable with the postgresql:// or mysql:// URL of a database to read instead of a store. Needs no Kubernetes cluster.
     #[arg(long, value_name = "NAME")]
     url_env: Option<String>,
     /// CA certificate (PEM) that verifies the server of --url-env. Defaults to the system's root certificates.
@@ -103,29 +106,70 @@ impl DatabaseArgs {
 }
 
 impl Database<'_> {
-    /// Runs one operation on a connector with `rules`. Each operation has its own port-forward,
-    /// because kubectl can exit when a PostgreSQL connection closes.
+    pub fn is_mysql(&self) -> bool {
+        ["mysql:", "mariadb:"]
+            .iter()
+            .any(|scheme| self.url.trim_start().starts_with(scheme))
+    }
+
+    /// Runs an operation that can open any number of connections to the database.
     pub async fn inspect<T>(
         &self,
-        rules: &[TableErasure],
-        operation: impl AsyncFnOnce(&PostgreSqlConnector) -> Result<T, TargetError>,
+        operation: impl AsyncFnOnce(&DatabaseAddress) -> Result<T, TargetError>,
     ) -> anyhow::Result<T> {
-        let (url, _forward) = match &self.store {
-            Some(store) => {
-                let pod = format!("pod/{}", find_local_primary(store)?);
-                let namespace = store.namespace().unwrap_or_default();
-                let (forward, port) =
-                    start_port_forward(&namespace, &pod, names::POSTGRES_PORT, self.cluster)
-                        .await?;
-                (forward_url(&self.url, port), Some(forward))
-            }
-            None => (self.url.clone(), None),
+        let run = async |url: String| {
+            let address = match self.is_mysql() {
+                true => DatabaseAddress::MySql(MySqlAddress {
+                    url,
+                    ca: self.ca.clone(),
+                }),
+                false => {
+                    let address =
+                        PgConnector::from_url(&url, self.ca.as_deref(), "domicile-discover");
+                    DatabaseAddress::PostgreSql(
+                        address
+                            .map_err(|error| add_ca_hint(&error.to_string()))?
+                            .into(),
+                    )
+                }
+            };
+            Box::pin(operation(&address))
+                .await
+                .map_err(|error| add_ca_hint(&error.detail))
         };
-        let address = PgConnector::from_url(&url, self.ca.as_deref(), "domicile-discover")
-            .map_err(|error| add_ca_hint(&error.to_string()))?;
-        let connector = PostgreSqlConnector::for_inspection(address, rules);
-        let result = Box::pin(operation(&connector)).await;
-        result.map_err(|error| add_ca_hint(&error.detail))
+        let Some(store) = &self.store else {
+            return run(self.url.clone()).await;
+        };
+        let listener = TcpListener::bind("127.0.0.1:0")
+            .await
+            .context("failed to listen on a local port")?;
+        tokio::select! {
+            result = run(forward_url(&self.url, listener.local_addr()?.port())) => result,
+            Err(error) = self.forward_connections(store, &listener) => Err(error),
+        }
+    }
+
+    /// Gives each connection its own port-forward, because kubectl can exit when a connection closes.
+    async fn forward_connections(
+        &self,
+        store: &PrivacyDataStore,
+        listener: &TcpListener,
+    ) -> anyhow::Result<()> {
+        let pod = format!("pod/{}", find_local_primary(store)?);
+        let (namespace, mut connections) = (store.namespace().unwrap_or_default(), JoinSet::new());
+        loop {
+            let (mut client, _) = listener.accept().await?;
+            let (forward, port) =
+                start_quiet_port_forward(&namespace, &pod, names::POSTGRES_PORT, self.cluster)
+                    .await?;
+            let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
+            client.set_nodelay(true).and(server.set_nodelay(true))?;
+            connections.spawn(async move {
+                // The database client reports a broken connection.
+                let _ = copy_bidirectional(&mut client, &mut server).await;
+                drop(forward);
+            });
+        }
     }
 
     /// Returns the fields of a drafted workflow that do not come from the catalog.

@@ -7,7 +7,9 @@ use domicile_erasure::dry_run::{Cause, DryRun, RowEffect};
 use domicile_requests::model::{Finding, Severity};
 
 pub fn has_drift(findings: &[Finding]) -> bool {
-    findings.iter().any(|f| f.severity != Severity::Advice)
+    findings
+        .iter()
+        .any(|f| f.severity != Severity::Advice || f.suspected)
 }
 
 pub fn format_findings(target: &DeclaredTarget, findings: &[Finding]) -> String {
@@ -23,12 +25,18 @@ pub fn format_findings(target: &DeclaredTarget, findings: &[Finding]) -> String 
             (Severity::Blocking, _) => "error".to_owned(),
             (Severity::Omission, Some(name)) => format!("omission `{name}`"),
             (Severity::Omission, None) => "omission".to_owned(),
+            (Severity::Advice, Some(name)) if finding.suspected => {
+                format!("possible omission `{name}`")
+            }
             (Severity::Advice, _) => "advice".to_owned(),
         };
         text.push_line(format!("  {label}: {}", finding.detail));
     }
-    if findings.iter().any(|f| f.severity == Severity::Omission) {
-        text.push_line("Cover each omission with a rule, or accept it in spec.acceptedOmissions.");
+    if findings
+        .iter()
+        .any(|f| f.severity == Severity::Omission || f.suspected)
+    {
+        text.push_line("Cover each omission with a rule, declare it in dataMap, or accept it in spec.acceptedOmissions.");
     }
     text.into_string()
 }

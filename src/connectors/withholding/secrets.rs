@@ -11,44 +11,13 @@ use serde_json::Value;
 
 use super::redaction::embedded_json;
 use domicile_api::table_name::split;
-use domicile_erasure::export::TableColumns;
 use domicile_erasure::secret_names::is_secret_name;
-use domicile_erasure::withhold::{Layout, Selector, WILDCARD};
-use domicile_requests::model::{Finding, Identifiers, Severity};
+use domicile_erasure::withhold::{Layout, MAX_REPORTED, WILDCARD, quote};
+use domicile_requests::model::Identifiers;
 
-/// Bounds the size of the evidence and of the advice.
-const MAX_REPORTED: usize = 30;
 const MAX_NAME_LENGTH: usize = 48;
 /// A name with more digits is likely to contain an ID.
 const MAX_NAME_DIGITS: usize = 3;
-
-/// Quotes a table or column name if an entry would otherwise split it.
-fn quote(name: &str) -> String {
-    match name.contains(['.', '"']) {
-        true => format!("\"{}\"", name.replace('"', "\"\"")),
-        false => name.to_owned(),
-    }
-}
-
-/// Returns advice about exported columns that look like secrets and are not withheld.
-pub fn unwithheld_secrets(catalog: &[TableColumns], selectors: &[Selector<'_>]) -> Option<Finding> {
-    let mut names = BTreeSet::new();
-    for table in catalog.iter().filter(|table| table.exported) {
-        for column in table.columns.iter().filter(|column| is_secret_name(column)) {
-            if !selectors.iter().any(|s| s.matches_column(table, column)) {
-                names.insert(format!("{}.{}", quote(&table.table), quote(column)));
-            }
-        }
-    }
-    let names: Vec<String> = names.into_iter().take(MAX_REPORTED).collect();
-    (!names.is_empty()).then(|| {
-        let advice = format!(
-            "access requests export columns that look like secrets: {}. Add them to the target's withhold list",
-            names.join(", ")
-        );
-        Finding::new(Severity::Advice, advice)
-    })
-}
 
 /// Collects the possible secrets that one export discloses.
 pub struct SecretScanner<'a> {

@@ -172,6 +172,9 @@ fn describe_omission(omission: &Omission) -> String {
             "NobodyInIt" => "contains no personal data".to_owned(),
             "ErasedOtherwise" => "deleted by another process".to_owned(),
             "KeptKnowingly" => "retained intentionally".to_owned(),
+            Acceptance::POSSIBLE_DATA => {
+                "may contain personal data that no rule can find".to_owned()
+            }
             other => other.to_owned(),
         },
     };

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::schema::{Column, is_valid_name};
 use super::subject::SubjectTable;
+use crate::schema::{Column, is_valid_name};
 use crate::secret_names::split_words;
 use domicile_api::schema_pattern::SchemaPattern;
 

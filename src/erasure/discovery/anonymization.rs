@@ -1,7 +1,7 @@
 //! Chooses the columns that a drafted rule clears, and replacement values that the table's
 //! constraints accept.
 
-use super::schema::{Column, Schema, Table, TypeClass, is_valid_name};
+use crate::schema::{Column, Schema, Table, TypeClass, is_valid_name};
 use domicile_api::rights_targets::TableErasure;
 
 /// The CRD's limit on `clearColumns`.

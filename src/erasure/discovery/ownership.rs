@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use super::links::{Link, LinkSource, Links};
-use super::schema::{Column, Schema, Table};
-use super::vocabulary::{
+use crate::rule_graph::reachable;
+use crate::schema::links::{Link, LinkSource, Links};
+use crate::schema::vocabulary::{
     FINANCIAL_TABLES, ORIGIN_ROLES, OWNER_ROLES, PEOPLE_TABLES, SHARED_TABLES,
 };
-use crate::rule_graph::reachable;
+use crate::schema::{Column, Schema, Table};
 
 /// The longest chain of active `follow` rules. Also ends the search in a cycle of foreign keys.
 const MAX_DEPTH: usize = 8;

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::anonymization::anonymize;
-use super::links::{Link, LinkSource, Links};
 use super::ownership::Ownership;
-use super::schema::{Column, Schema, Table, is_valid_name};
 use super::subject::{SubjectTable, capitalize};
-use super::vocabulary::{FINANCIAL_TABLES, is_role};
 use super::{Draft, DraftError, Entry, MAX_RULES, account_lookup};
 use crate::coverage::personal_data_indicator;
+use crate::schema::links::{Link, LinkSource, Links};
+use crate::schema::vocabulary::{FINANCIAL_TABLES, is_role};
+use crate::schema::{Column, Schema, Table, is_valid_name};
 use domicile_api::rights_targets::{Comparison, ComparisonMode, TableErasure};
 use domicile_api::schema_pattern::SchemaPattern;
 use domicile_api::table_name;

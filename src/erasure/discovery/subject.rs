@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::schema::{Column, Schema, Table, TypeClass, is_valid_name};
 use super::{DraftError, MAX_KEY_COLUMNS};
+use crate::schema::{Column, Schema, Table, TypeClass, is_valid_name};
 use crate::secret_names::split_words;
 use crate::table_name_matching::is_generic;
 use domicile_api::schema_pattern::SchemaPattern;
@@ -188,5 +188,6 @@ pub fn collapse_tenants(schema: &Schema, pattern: SchemaPattern<'_>) -> Result<S
             .get(&table.oid)
             .is_none_or(|tenant| tenant == first)
     });
+    collapsed.sort_tables();
     Ok(collapsed)
 }

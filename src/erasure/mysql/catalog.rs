@@ -5,7 +5,7 @@
 //! table can be dropped or replaced by a view at any time. An object that is invisible to the user
 //! must not be assumed not to exist.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use mysql_async::Value;
 
@@ -74,6 +74,7 @@ pub struct Catalog {
     pub keys: Vec<KeyConstraint>,
 }
 
+const MAX_TABLE_BRANCHES: usize = 64;
 const TABLES_SQL: &str =
     "SELECT TABLE_SCHEMA, TABLE_NAME, TABLE_TYPE, ENGINE FROM information_schema.TABLES";
 const COLUMNS_SQL: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, CHARACTER_SET_NAME, COLLATION_NAME, \
@@ -83,7 +84,8 @@ const KEYS_SQL: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, ORDINA
      REFERENCED_TABLE_NAME, REFERENCED_COLUMN_NAME FROM information_schema.KEY_COLUMN_USAGE";
 /// `COLUMN_KEY` does not show whether a primary key column leads an index, because it may be a
 /// later column of the key.
-const INDEXES_SQL: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, SEQ_IN_INDEX, INDEX_TYPE FROM information_schema.STATISTICS";
+const INDEXES_SQL: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, SEQ_IN_INDEX, INDEX_TYPE, NON_UNIQUE, INDEX_NAME \
+     FROM information_schema.STATISTICS";
 
 /// Lists the columns of all foreign keys in a database, in the format of [`KEYS_SQL`].
 pub const FOREIGN_KEYS_SQL: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, ORDINAL_POSITION, COLUMN_NAME, \
@@ -111,18 +113,41 @@ pub struct CatalogRows<'a> {
     pub indexes: &'a [Vec<Value>],
 }
 
+/// Returns the four catalog queries for all tables of one database, whose name is their parameter.
+#[must_use]
+pub fn database_queries() -> [String; 4] {
+    [
+        (TABLES_SQL, ""),
+        (COLUMNS_SQL, " ORDER BY ORDINAL_POSITION"),
+        (KEYS_SQL, ""),
+        (INDEXES_SQL, ""),
+    ]
+    .map(|(query, order)| format!("{query} WHERE TABLE_SCHEMA = ?{order}"))
+}
+
 /// Returns the four catalog queries for the named tables, and the parameters that each of them
 /// takes.
 ///
-/// Each table has its own `UNION ALL` branch, so that the server opens only that table.
+/// Each table has its own `UNION ALL` branch, so that the server opens only that table. For many
+/// tables, it is faster to read their whole databases.
 #[must_use]
 pub fn catalog_queries(names: &[QualifiedName]) -> ([String; 4], Vec<Value>) {
+    let databases = BTreeSet::from_iter(names.iter().map(|(database, _)| database));
+    let (filter, branches, parameters) = match names.len() > MAX_TABLE_BRANCHES {
+        true => ("", databases.len(), Vec::from_iter(databases)),
+        false => (
+            " AND TABLE_NAME = ?",
+            names.len(),
+            names
+                .iter()
+                .flat_map(|(database, table)| [database, table])
+                .collect(),
+        ),
+    };
     let queries = [TABLES_SQL, COLUMNS_SQL, KEYS_SQL, INDEXES_SQL].map(|query| {
-        let branch = format!("{query} WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?");
-        vec![branch; names.len()].join(" UNION ALL ")
+        vec![format!("{query} WHERE TABLE_SCHEMA = ?{filter}"); branches].join(" UNION ALL ")
     });
-    let names = names.iter().flat_map(|(schema, table)| [schema, table]);
-    (queries, names.map(Value::from).collect())
+    (queries, parameters.into_iter().map(Value::from).collect())
 }
 
 impl Catalog {
@@ -239,7 +264,7 @@ impl Catalog {
 }
 
 /// Parses one row of `COLUMNS_SQL`.
-fn parse_column(row: &[Value]) -> ColumnInfo {
+pub fn parse_column(row: &[Value]) -> ColumnInfo {
     let (data_type, type_name) = (text_at(row, 3).to_lowercase(), text_at(row, 4));
     let (charset, collation) = (text_at(row, 5), text_at(row, 6));
     let digits = |index| u64_at(row, index).and_then(|n| usize::try_from(n).ok());
@@ -287,7 +312,7 @@ pub fn text_at(row: &[Value], index: usize) -> String {
     }
 }
 
-fn u64_at(row: &[Value], index: usize) -> Option<u64> {
+pub fn u64_at(row: &[Value], index: usize) -> Option<u64> {
     match row.get(index)? {
         Value::Int(n) => u64::try_from(*n).ok(),
         Value::UInt(n) => Some(*n),

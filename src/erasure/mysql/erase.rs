@@ -413,7 +413,7 @@ fn build_evidence(
         }
         let found = found.contains(subject.subject.identifiers);
         let mut evidence = Evidence::from([Fact::Found(found)]);
-        evidence.record(Fact::Rows(rows));
+        evidence.record(crate::connector::erased_rows(rows));
         evidence.record(Fact::ServerId(server_id.into()));
         evidence.record(Fact::ErasedAt(at));
         let shared = shared

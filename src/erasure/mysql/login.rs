@@ -12,7 +12,16 @@ use crate::rds_iam::{RdsLogin, UrlLogin};
 use domicile_api::rights_targets::{TargetLogin, files};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
+/// Does not implement `Debug`, which would print the password.
+#[derive(Clone)]
+pub struct MySqlAddress {
+    pub url: String,
+    pub ca: Option<Vec<u8>>,
+}
+
 pub struct MySqlLogin {
+    /// Replaces the URL and the CA in `credentials_dir`.
+    pub address: Option<MySqlAddress>,
     /// The directory with `url` and the target's other credentials.
     pub credentials_dir: PathBuf,
     pub settings: TargetLogin,
@@ -25,8 +34,13 @@ impl MySqlLogin {
         timeout: Duration,
         program_name: &str,
     ) -> Result<(Conn, String), TargetError> {
-        let url = read_secret(&self.credentials_dir, files::URL)?;
-        let ca_cert = read_target_ca(&self.credentials_dir, &self.settings)?;
+        let (url, ca_cert) = match self.address.clone() {
+            Some(address) => (address.url, address.ca),
+            None => (
+                read_secret(&self.credentials_dir, files::URL)?,
+                read_target_ca(&self.credentials_dir, &self.settings)?,
+            ),
+        };
         let (options, database) = parse_url(&url, ca_cert, program_name)?;
         let Some(iam) = &self.settings.aws_iam else {
             let remedy = "check the user name and password in the target's URL";

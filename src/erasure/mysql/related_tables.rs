@@ -30,8 +30,11 @@ use domicile_requests::model::{Finding, Severity};
 pub(super) const FOREIGN_KEYS_MAX_AGE: Duration = Duration::from_secs(60);
 
 impl MySqlConnector {
-    /// Returns the databases of the listed tables.
-    fn databases(&self, default: &str) -> BTreeSet<String> {
+    /// Returns the databases of the listed tables, or the default one before there are any rules.
+    pub(super) fn databases(&self, default: &str) -> BTreeSet<String> {
+        if self.rules.is_empty() {
+            return [default.to_owned()].into();
+        }
         self.rules
             .iter()
             .map(|rule| qualified_name(&rule.table, default).0)
@@ -156,14 +159,7 @@ impl MySqlConnector {
         let mut findings = {
             let graph = rule_graph(&self.rules, &catalog, &connection.database);
             let mut findings = coverage::findings(&graph, &columns.collect());
-            for finding in coverage::restricting_key_findings(&graph) {
-                if findings
-                    .iter()
-                    .all(|existing| existing.about != finding.about)
-                {
-                    findings.push(finding);
-                }
-            }
+            coverage::merge_omissions(&mut findings, coverage::restricting_key_findings(&graph));
             findings
         };
         for referrer in rules.iter().flat_map(|rule| &rule.exclusions.referrers) {

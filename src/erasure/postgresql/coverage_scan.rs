@@ -12,7 +12,6 @@
 //! - `triggers`: checks for triggers that fail, skip deletions or copy personal data
 //! - `data_copies`: checks for copies that an erasure does not reach
 //! - `rule_scope`: checks for rules that match the wrong rows
-//! - `function_source`: guesses which tables a trigger function reads and writes
 //! - `report`: collects and deduplicates the findings
 //!
 //! The scan reads object names and counts, and looks up the values of `only` filters in the planner
@@ -21,7 +20,6 @@
 mod cache;
 mod data_copies;
 mod findings;
-mod function_source;
 mod queries;
 mod report;
 mod rule_scope;
@@ -38,7 +36,6 @@ use tokio_postgres::types::Type;
 
 pub use self::cache::ScanCache;
 use self::cache::{CachedScan, SimilarTableSearch};
-use self::function_source::{FunctionDefinition, ReferencedTable, scan_source};
 pub(super) use self::queries::ALL_TABLES_SQL;
 use self::snapshot::{CatalogSnapshot, CountRow, ListedTable, SimilarTables, UnmatchedFilter};
 use super::catalog::{split_table_name, split_tables};
@@ -47,7 +44,8 @@ use super::error::ConnectorError;
 use super::rules::missing_table_error;
 use super::{PostgreSqlConnector, statements, table_joins};
 use crate::coverage;
-use crate::polymorphic_columns::normalize_name;
+use crate::function_source::{FunctionDefinition, ReferencedTable, scan_source};
+use crate::reach::identifier_names;
 use domicile_api::names::DECLARED_MARK;
 use domicile_api::privacy_data_store::MAX_TABLE_REWRITE_BYTES;
 use domicile_requests::model::{Finding, Severity};
@@ -58,10 +56,6 @@ const ACTION: &str = "run the coverage scan";
 const MAX_CALL_DEPTH: usize = 4;
 /// The search for look-alike tables may take the response timeout divided by this.
 const SEARCH_TIMEOUT_DIVISOR: u32 = 5;
-/// Column names that are too generic to indicate an identifier.
-const GENERIC_COLUMN_NAMES: [&str; 10] = [
-    "id", "name", "key", "code", "number", "type", "value", "uuid", "guid", "status",
-];
 
 impl PostgreSqlConnector {
     /// Runs one scan on `connection`, updates the scan cache, and returns the findings, most severe
@@ -374,7 +368,7 @@ impl PostgreSqlConnector {
             .await?;
         let roots = listed.iter().filter(|l| l.root);
         let roots: Vec<u32> = roots.map(|l| l.oid).collect();
-        let identifier_names = self.distinctive_identifier_names();
+        let identifier_names = Vec::from_iter(identifier_names(&self.rules));
         let look_alike_params = [
             (&roots as _, Type::OID_ARRAY),
             (&covered as _, Type::OID_ARRAY),
@@ -413,24 +407,5 @@ impl PostgreSqlConnector {
             }
             Err(error) => Err(error),
         }
-    }
-
-    /// Returns the normalized names of the identifiers and of the columns that hold them, except
-    /// for short and generic names. A column `customers.id` counts as `customer_id`, so that renaming its
-    /// identifier hides no table.
-    fn distinctive_identifier_names(&self) -> Vec<String> {
-        let columns = self.rules.iter().flat_map(|r| &r.columns);
-        let names = columns.flat_map(|(column, identifier)| [column, identifier]);
-        let by_id = self.rules.iter().filter(|r| r.columns.contains_key("id"));
-        let references = by_id.map(|rule| {
-            let table = normalize_name(rule.table.rsplit('.').next().unwrap_or_default());
-            format!("{}id", table.strip_suffix('s').unwrap_or(&table))
-        });
-        let names: BTreeSet<String> = names
-            .map(|name| normalize_name(name))
-            .chain(references)
-            .filter(|name| name.len() > 2 && !GENERIC_COLUMN_NAMES.contains(&name.as_str()))
-            .collect();
-        names.into_iter().collect()
     }
 }

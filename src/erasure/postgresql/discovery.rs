@@ -1,20 +1,14 @@
-//! Reads the definitions of all application tables for [`crate::discovery`], and runs its drift
-//! check. Reading them requires no privileges on the tables.
+//! Reads the definitions of all application tables, which requires no privileges on them.
 
 use super::catalog::DEFAULT_SCHEMA;
 use super::connection::TargetConnection;
 use super::coverage_scan::ALL_TABLES_SQL;
 use super::error::ConnectorError;
 use super::{PostgreSqlConnector, TransactionContext, server_timeout_ms, statements};
-use crate::connector::rule_error_to_finding;
-use crate::discovery::drift;
-use crate::discovery::schema::{Schema, Table};
-use crate::opt_out;
-use crate::retention::{ForeignKeys, RetentionRules};
-use domicile_api::rights_targets::{OptOutRule, Resolution, RetainRule, TableErasure};
-use domicile_api::rights_workflow::AcceptedOmission;
+use crate::retention::ForeignKeys;
+use crate::schema::{Schema, Table};
+use domicile_api::rights_targets::{RetainRule, TableErasure};
 use domicile_api::{schema_pattern, table_name};
-use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
 const ACTION: &str = "read the table definitions";
@@ -31,81 +25,11 @@ impl From<Schema> for ForeignKeys {
 
 impl PostgreSqlConnector {
     /// Reads all tables and keys from one snapshot of the catalog.
-    pub async fn read_schema(&self) -> Result<Schema, TargetError> {
+    pub(super) async fn read_all_tables(&self) -> Result<Schema, TargetError> {
         let connection = Box::pin(self.connect(APPLICATION_NAME)).await?;
         Box::pin(self.query_schema(&connection))
             .await
             .map_err(|error| error.failure)
-    }
-
-    /// Returns the findings of the coverage scan and of the drift check, most severe first, without
-    /// the omissions that are accepted for `target`.
-    pub async fn check_drift(
-        &self,
-        target: &str,
-        retain: &[RetainRule],
-        accepted: &[AcceptedOmission],
-    ) -> Result<Vec<Finding>, TargetError> {
-        let connection = Box::pin(self.connect(APPLICATION_NAME)).await?;
-        let expanded = async {
-            self.resolve_retain_rules(&connection, retain).await?;
-            self.with_expanded_rules(&connection).await
-        };
-        let expanded = match Box::pin(expanded).await {
-            Ok(expanded) => expanded,
-            Err(error) if error.connection_broken => return Err(error.failure),
-            Err(error) => return Ok(vec![rule_error_to_finding(error.failure)?]),
-        };
-        let connector = expanded.as_ref().unwrap_or(self);
-        let mut findings = Box::pin(connector.check_rules(&connection))
-            .await
-            .map_err(|error| error.failure)?;
-        let schema = Box::pin(self.query_schema(&connection))
-            .await
-            .map_err(|error| error.failure)?;
-        drift::add_omissions(&schema, &connector.rules, &connector.tenants, &mut findings);
-        let rules = RetentionRules {
-            erase: self.rules.clone(),
-            retain: retain.to_vec(),
-        };
-        rules.revise_findings(&schema.into(), &mut findings);
-        findings.retain(|finding| {
-            let accepts = |a: &AcceptedOmission| {
-                a.target == target && finding.matches_acceptance(&a.omission)
-            };
-            finding.severity != Severity::Omission || !accepted.iter().any(accepts)
-        });
-        findings.sort_by_key(|finding| finding.severity);
-        Ok(findings)
-    }
-
-    /// Returns a blocking finding if the `optOut` rules do not fit the database.
-    pub async fn check_opt_out_rules(
-        &self,
-        rules: &[OptOutRule],
-        erase: &[TableErasure],
-    ) -> Result<Option<Finding>, TargetError> {
-        let mut writer = Self::from_rules(self.source.clone(), &[], self.limits);
-        let rules = rules
-            .iter()
-            .map(|rule| opt_out::inherit_comparisons(rule, erase));
-        opt_out::check_rules(&mut writer, rules.collect()).await
-    }
-
-    /// Returns a blocking finding if `spec.resolve` does not fit the database.
-    pub async fn check_resolution(
-        &self,
-        resolution: &Resolution,
-    ) -> Result<Option<Finding>, TargetError> {
-        let connection = Box::pin(self.connect(APPLICATION_NAME)).await?;
-        match Box::pin(self.begin_lookup(&connection, resolution)).await {
-            Ok(_) => Ok(None),
-            Err(error) if error.connection_broken => Err(error.failure),
-            Err(mut error) => {
-                error.failure.detail.insert_str(0, "resolve: ");
-                rule_error_to_finding(error.failure).map(Some)
-            }
-        }
     }
 
     /// Returns a connector whose rules select the retained rows. It must never erase.
@@ -163,6 +87,14 @@ impl PostgreSqlConnector {
         let keys = self.read_keys(connection, &listed, false).await?;
         self.await_query(client.batch_execute("COMMIT"), ACTION)
             .await?;
-        Ok(Schema { tables, keys })
+        let mut schema = Schema {
+            tables,
+            keys,
+            default_schema: DEFAULT_SCHEMA.to_owned(),
+            is_mysql: false,
+            missing_grant: None,
+        };
+        schema.sort_tables();
+        Ok(schema)
     }
 }

@@ -30,7 +30,8 @@ const ACTION: &str = "count the data subject's rows";
 
 /// Selects every foreign key as PostgreSQL enforces it: once for each referenced partition, and
 /// not for inheriting tables. `keys` instead attributes keys to the tables that rules name.
-const FOREIGN_KEYS_SQL: &str = "SELECT k.confrelid, s.nspname::text, c.relname::text, x.columns, x.referenced, \
+const FOREIGN_KEYS_SQL: &str = concat!(
+    "SELECT k.confrelid, s.nspname::text, c.relname::text, x.columns, x.referenced, \
        k.confdeltype::text, k.confupdtype::text, \
        format('SELECT t.tableoid, t.ctid::text FROM ONLY %s AS p JOIN %s %s AS t ON %s WHERE p.ctid = ANY ($1::tid[])', \
          k.confrelid::regclass, CASE WHEN c.relkind <> 'p' THEN 'ONLY' END, c.oid::regclass, x.condition) \
@@ -42,7 +43,10 @@ const FOREIGN_KEYS_SQL: &str = "SELECT k.confrelid, s.nspname::text, c.relname::
        JOIN pg_attribute AS b ON b.attrelid = k.confrelid AND b.attnum = u.other \
        JOIN pg_operator AS o ON o.oid = u.equals) AS x \
      WHERE k.contype = 'f' AND NOT EXISTS (SELECT FROM pg_constraint AS i WHERE i.oid = k.conparentid AND i.conrelid <> k.conrelid) \
-     ORDER BY 2, 3, 4";
+     AND ",
+    super::keys::is_enforced!(),
+    " ORDER BY 2, 3, 4"
+);
 
 /// A result row of [`FOREIGN_KEYS_SQL`].
 struct EnforcedKey {

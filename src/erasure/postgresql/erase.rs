@@ -127,7 +127,7 @@ impl PostgreSqlConnector {
         let evidence = evidence.map(|(position, (item, rows))| {
             let found = found.contains(item.subject.identifiers);
             let mut evidence = Evidence::from([Fact::Found(found)]);
-            evidence.record(Fact::Rows(rows));
+            evidence.record(crate::connector::erased_rows(rows));
             evidence.record(match &committed.lsn {
                 Some(lsn) => Fact::Lsn(lsn.clone()),
                 None => Fact::TransactionId(xid.clone()),

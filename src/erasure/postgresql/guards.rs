@@ -26,7 +26,8 @@ const VERSION_SQL: &str = "SELECT pg_catalog.concat(s.system_identifier, '/', pg
        (SELECT pg_catalog.concat(pg_catalog.sum(c.oid::pg_catalog.int8), ' ', pg_catalog.sum(c.relnatts)) FROM pg_catalog.pg_class AS c \
          WHERE c.oid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid AND c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,m}') \
            AND c.relpersistence OPERATOR(pg_catalog.<>) 't' AND NOT c.relispartition), ' ', \
-       (SELECT pg_catalog.sum(k.oid::pg_catalog.int8) FROM pg_catalog.pg_constraint AS k \
+       (SELECT pg_catalog.concat(pg_catalog.sum(k.oid::pg_catalog.int8), ' ', pg_catalog.count(*) FILTER (WHERE k.convalidated)) \
+         FROM pg_catalog.pg_constraint AS k \
          WHERE k.contype OPERATOR(pg_catalog.=) 'f' AND k.conparentid OPERATOR(pg_catalog.=) 0::pg_catalog.oid), ' ', \
        (SELECT pg_catalog.sum(t.oid::pg_catalog.int8) FROM pg_catalog.pg_trigger AS t \
          WHERE NOT t.tgisinternal AND t.tgparentid OPERATOR(pg_catalog.=) 0::pg_catalog.oid)) \

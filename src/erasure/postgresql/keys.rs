@@ -18,6 +18,17 @@ use crate::rule_graph::{KeyConstraint, OnDelete, ReadAccess, clears_only_matched
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name;
 
+/// Expands to the condition that a deletion triggers the action of the foreign key `k`. Only PostgreSQL 18
+/// and later have `conenforced`, and a key that is not enforced is never validated.
+macro_rules! is_enforced {
+    () => {
+        "((k.convalidated OR (pg_catalog.to_jsonb(k) OPERATOR(pg_catalog.->>) 'conenforced')::pg_catalog.bool IS NOT FALSE) \
+         AND NOT EXISTS (SELECT FROM pg_catalog.pg_trigger WHERE tgconstraint OPERATOR(pg_catalog.=) k.oid \
+           AND tgtype OPERATOR(pg_catalog.=) 9 AND tgenabled OPERATOR(pg_catalog.=) ANY ('{D,R}') OFFSET 0))"
+    };
+}
+pub(super) use is_enforced;
+
 /// Selects the keys of the listed tables, and the foreign keys that refer to them. `$1`, `$2`:
 /// schemas and table names. `$3`: whether to include the foreign keys of all tables that refer to
 /// those, directly or indirectly.
@@ -27,7 +38,8 @@ use domicile_api::table_name;
 ///
 /// The last two columns are for a primary key: its columns that own a sequence, and all columns of its
 /// table. The subqueries keep the planner on the catalog's indexes while statistics are stale.
-const KEYS_SQL: &str = "WITH RECURSIVE listed AS ( \
+const KEYS_SQL: &str = concat!(
+    "WITH RECURSIVE listed AS ( \
        SELECT c.oid FROM unnest($1::pg_catalog.text[], $2::pg_catalog.text[]) AS w(s, t) \
        JOIN pg_catalog.pg_namespace AS s ON s.nspname OPERATOR(pg_catalog.=) w.s::pg_catalog.name \
        JOIN pg_catalog.pg_class AS c ON c.relnamespace OPERATOR(pg_catalog.=) s.oid \
@@ -42,7 +54,9 @@ const KEYS_SQL: &str = "WITH RECURSIVE listed AS ( \
            OR k.confrelid OPERATOR(pg_catalog.=) ANY (SELECT oid FROM reached))) \
      SELECT DISTINCT c.oid, cs.nspname::pg_catalog.text, c.relname::pg_catalog.text, x.columns, \
        k.confrelid, ps.nspname::pg_catalog.text, p.relname::pg_catalog.text, x.referenced, \
-       k.confdeltype::pg_catalog.text, x.operators, \
+       CASE WHEN ",
+    is_enforced!(),
+    " THEN k.confdeltype::pg_catalog.text ELSE 'u' END, x.operators, \
        pg_catalog.has_schema_privilege(cs.oid, 'USAGE') AND NOT pg_catalog.row_security_active(c.oid), \
        pg_catalog.has_table_privilege(c.oid, 'SELECT'), \
        (SELECT pg_catalog.bool_and(pg_catalog.has_column_privilege(c.oid, n, 'SELECT')) FROM pg_catalog.unnest(x.columns) AS n), \
@@ -70,7 +84,8 @@ const KEYS_SQL: &str = "WITH RECURSIVE listed AS ( \
        LEFT JOIN pg_catalog.pg_namespace AS os ON os.oid OPERATOR(pg_catalog.=) o.oprnamespace) AS x \
      WHERE CASE WHEN p.oid IS NULL THEN k.of_listed ELSE k.conparentid OPERATOR(pg_catalog.=) 0::pg_catalog.oid \
        OR k.to_listed OR (k.of_listed AND NOT p.relispartition) END \
-     ORDER BY 1, 4, 5";
+     ORDER BY 1, 4, 5"
+);
 
 /// Selects a fingerprint that changes whenever a constraint is added or dropped.
 const CONSTRAINTS_VERSION_SQL: &str = "SELECT pg_catalog.concat(pg_catalog.count(*), ' ', \
@@ -174,6 +189,7 @@ fn key_from_row(row: &Row) -> Result<KeyConstraint, tokio_postgres::Error> {
         on_delete: match row.try_get(8)? {
             "c" => OnDelete::Cascade,
             "n" | "d" => OnDelete::Unlink,
+            "u" => OnDelete::Unenforced,
             _ => OnDelete::Restrict,
         },
         operator_schemas: row.try_get(9)?,

@@ -50,6 +50,10 @@ impl PostgreSqlConnector {
         let parameters = BatchParameters::new(&layout, &batch);
         let client = &connection.session.client;
         let query = async {
+            // A drift check has no privileges on the table.
+            if self.is_inspection() && subjects.is_empty() {
+                return client.batch_execute("COMMIT").await;
+            }
             for row in client.query_typed(&sql, &parameters.parameters()).await? {
                 let position = usize::try_from(row.try_get::<_, i32>(0)?).ok();
                 if let Some(subject) = position.and_then(|position| batch.get(position)) {
@@ -63,7 +67,7 @@ impl PostgreSqlConnector {
     }
 
     /// Starts a read-only transaction, and resolves the lookup against the catalog.
-    pub(super) async fn begin_lookup(
+    async fn begin_lookup(
         &self,
         connection: &TargetConnection,
         resolution: &Resolution,

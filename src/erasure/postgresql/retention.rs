@@ -60,6 +60,10 @@ impl PostgreSqlConnector {
         let client = &connection.session.client;
         let mut counts = Vec::new();
         for (index, (rule, resolved)) in listed.iter().zip(&transaction.rules).enumerate() {
+            // A drift check has no privileges on the tables.
+            if self.is_inspection() && subjects.is_empty() {
+                break;
+            }
             let sql = count_by_subject_sql(&transaction.rules, &layout, index, resolved);
             let query = async {
                 for row in client.query_typed(&sql, &parameters.parameters()).await? {

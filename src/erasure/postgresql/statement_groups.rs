@@ -14,9 +14,7 @@ use super::catalog::{KeyConstraint, split_table_name};
 use super::rules::ResolvedRule;
 use domicile_api::rights_targets::TableErasure;
 
-/// The number of rules above which an erasure is split. It equals the number that users can
-/// configure for a database, so only rules that were expanded from a schema pattern
-/// (`tenant_*.orders`) are split.
+/// The number of rules above which an erasure is split. The rules of one schema are never split.
 const MAX_RULES_PER_STATEMENT: usize = 64;
 
 /// Returns the rule indexes of each statement, in execution order. `listed` holds the rules as

@@ -10,6 +10,7 @@ $$;
 -- Rebuilds ledger.omission from the acceptances and the current targets' findings of weight `leaves-out`. A
 -- `deferrable` finding comes from a check that an upgrade added. It counts as accepted until the target's rules change,
 -- so that the upgrade stalls no request. Of duplicates, an accepted one wins, then one that is not deferrable.
+-- A finding that the target's data map has `declared` carries its own justification.
 CREATE OR REPLACE FUNCTION ledger.rebuild_omissions() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE changed boolean;
@@ -18,7 +19,8 @@ BEGIN
     LOCK TABLE ledger.omission IN SHARE ROW EXCLUSIVE MODE;
     WITH reported AS (
         SELECT DISTINCT ON (f.target, entry.name) f.target, entry.name, entry.item ->> 'detail' AS detail,
-               coalesce(a.justification, CASE WHEN entry.item @> '{"deferrable": true}' AND t.rules = t.rules_before_upgrade THEN
+               coalesce(entry.item -> 'declared', a.justification, CASE WHEN entry.item @> '{"deferrable": true}'
+                   AND t.rules = CASE entry.item ->> 'since' WHEN '49' THEN t.rules_before_49 ELSE t.rules_before_upgrade END THEN
                    '{"reason": "PendingReview", "because": "found by an upgrade of Domicile, and not reviewed yet"}'::jsonb END) AS accepted
         FROM ledger.finding f
         LEFT JOIN ledger.target t ON t.name = f.target
@@ -105,7 +107,7 @@ BEGIN
         findings = excluded.findings || CASE WHEN excluded.findings @> '[{"weight": "fails"}]' THEN (
             SELECT coalesce(jsonb_agg(old.item ORDER BY old.n), '[]')
             FROM jsonb_array_elements(f.findings) WITH ORDINALITY AS old (item, n)
-            WHERE old.item ->> 'weight' = 'leaves-out'
+            WHERE old.item ->> 'weight' = 'leaves-out' AND ledger.omission_name(old.item) <> 'unchecked data map'
               AND NOT EXISTS (SELECT FROM jsonb_array_elements(excluded.findings) AS new (item)
                               WHERE ledger.omission_name(new.item) = ledger.omission_name(old.item)))
             ELSE '[]' END;

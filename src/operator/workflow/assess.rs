@@ -26,6 +26,7 @@ use crate::common::progress::Progress;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
 use domicile_api::names::rights as names;
+use domicile_api::rights_targets::RulesFileStatus;
 use domicile_api::rights_workflow::{Backlog, PoolStatus, Scaling};
 
 /// The findings of planning that go into the status, such as residency violations and missing
@@ -60,6 +61,7 @@ pub struct StatusDraft {
     pub pools: Vec<PoolStatus>,
     /// The backlog as of the last successful ledger read.
     pub backlog: Option<Backlog>,
+    pub rules_files: Vec<RulesFileStatus>,
 }
 
 fn build_draft(
@@ -88,6 +90,7 @@ fn build_draft(
             count_ready_pods(observed, WORKER, Some(region))
         }),
         backlog: backlog_status(observed),
+        rules_files: observed.rules_files.status.clone(),
     }
 }
 

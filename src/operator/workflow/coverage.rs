@@ -9,6 +9,7 @@
 
 use super::observe::ObservedState;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
+use domicile_api::rights_targets::Target;
 use domicile_api::rights_workflow::AcceptedOmission;
 use domicile_requests::model::{Finding, Severity};
 
@@ -61,7 +62,8 @@ fn format_finding(target: &str, finding: &Finding) -> String {
 /// covers the data.
 fn unmatched_acceptances(observed: &ObservedState) -> Vec<String> {
     let has_finding = |a: &&AcceptedOmission| {
-        let mut entries = findings(observed, Severity::Omission);
+        let mut entries =
+            findings(observed, Severity::Omission).chain(findings(observed, Severity::Advice));
         entries.any(|(target, f)| a.target == target && f.matches_acceptance(&a.omission))
     };
     let entries = observed.workflow.spec.accepted_omissions.iter();
@@ -94,7 +96,9 @@ pub fn rules_complete_condition(observed: &ObservedState) -> ConditionDraft {
     }
     let (mut unaccepted, mut accepted_omissions, mut blocks_requests) =
         (Vec::new(), Vec::new(), false);
-    for (target, finding) in findings(observed, Severity::Omission) {
+    for (target, finding) in
+        findings(observed, Severity::Omission).filter(|(_, f)| f.declared.is_none())
+    {
         match find_acceptance(observed, target, finding) {
             Some(accepted) => accepted_omissions.push(format!(
                 "{} in target {target} (reason: {:?})",
@@ -129,7 +133,18 @@ pub fn rules_complete_condition(observed: &ObservedState) -> ConditionDraft {
             "no coverage scan has reported personal data that the rules do not cover".to_owned()
         }
     };
+    let is_heuristic = |t: &&Target| {
+        t.postgresql.iter().any(|t| t.data_map.is_none())
+            || t.mysql.iter().any(|t| t.data_map.is_none())
+    };
+    let heuristic = observed.workflow.spec.targets.iter().filter(is_heuristic);
+    if let Some(targets) = format_list(heuristic.map(|t| t.name.clone()).collect()) {
+        message = format!(
+            "{message}. Coverage is heuristic for these targets, which have no dataMap: {targets}"
+        );
+    }
     let advice = findings(observed, Severity::Advice)
+        .filter(|(target, finding)| find_acceptance(observed, target, finding).is_none())
         .map(|(target, finding)| format_finding(target, finding));
     if let Some(advice) = format_list(advice.collect()) {
         message = format!("{message}. Recommendation for {advice}");

@@ -132,7 +132,9 @@ fn current(observed: &ObservedState) -> Option<LedgerRecord> {
         record.interim.take_if(|(_, id)| is_accepted(observed, id));
     }
     let erased = erased_data(observed).into_iter();
-    record.erases = erased.filter_map(|data| data.into_iter().next()).collect();
+    if observed.rules_files.unusable.is_empty() {
+        record.erases = erased.filter_map(|data| data.into_iter().next()).collect();
+    }
     record.deleted_at = observed
         .workflow
         .metadata

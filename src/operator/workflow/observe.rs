@@ -7,7 +7,7 @@
 //! This module never writes. From a user's Secret it keeps only the key names, never the values.
 //! The credentials of targets go directly from their Secret to the worker pods.
 
-use k8s_openapi::api::core::v1::{Pod, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::api::{DynamicObject, ListParams};
 use kube::{Api, Resource, ResourceExt};
@@ -19,6 +19,7 @@ use super::child_kinds::ChildKind;
 use super::child_names::is_child;
 use super::clusters::ObservedClusters;
 use super::controller_state::WorkflowControllerState;
+use super::effective_rules::{self, FileContents, RulesFiles};
 use super::keys;
 use super::ledger_identity::LedgerRecord;
 use super::ledger_summary::LedgerState;
@@ -50,7 +51,9 @@ pub const CONFIG_KEY: &str = "workflow.json";
 /// The state that a reconciliation plans from.
 #[derive(Clone, Debug)]
 pub struct ObservedState {
+    /// The workflow, with the rules of its `rules_files` inline.
     pub workflow: Arc<RightsWorkflow>,
+    pub rules_files: RulesFiles,
     pub namespace_labels: BTreeMap<String, String>,
     /// Whether the namespace is being deleted, in which case no objects can be created in it.
     pub namespace_terminating: bool,
@@ -247,6 +250,7 @@ pub async fn observe(
         ownership: assess_ownership(&workflow, &children, &own_secrets),
         children,
         keys: None,
+        rules_files: RulesFiles::default(),
         keys_unlabeled: false,
         other_ledgers: find_other_ledgers(ctx, owner),
         certificates: BTreeMap::new(),
@@ -264,6 +268,8 @@ pub async fn observe(
         scaling: controller_state.scaling.get(workflow.uid().as_deref()),
         workflow,
     };
+    let contents = Box::pin(read_rules_files(ctx, &observed.workflow)).await?;
+    observed.load_rules_files(&contents);
     for secret in own_secrets {
         observed.record_secret(&secret);
     }
@@ -292,6 +298,38 @@ pub async fn observe(
             .strict_ledger_state(workflow.uid().as_deref());
     }
     Ok(observed)
+}
+
+async fn read_rules_files(
+    ctx: &Context,
+    workflow: &RightsWorkflow,
+) -> anyhow::Result<FileContents> {
+    let api: Api<ConfigMap> = Api::namespaced(
+        ctx.client.clone(),
+        &workflow.namespace().unwrap_or_default(),
+    );
+    let mut contents = FileContents::new();
+    for target in &workflow.spec.targets {
+        let Some(file) = target
+            .rules_source()
+            .map(|source| &source.config_map_key_ref)
+        else {
+            continue;
+        };
+        let found = call_api(
+            "get the ConfigMap with a rules file",
+            api.get_opt(&file.name),
+        )
+        .await?
+        .unwrap_or_default();
+        let text = found.data.and_then(|mut data| data.remove(&file.key));
+        // kubectl stores a file in another encoding than UTF-8 as binary data.
+        let content = text
+            .map(String::into_bytes)
+            .or_else(|| Some(found.binary_data?.remove(&file.key)?.0));
+        contents.extend(content.map(|content| (target.name.clone(), content)));
+    }
+    Ok(contents)
 }
 
 /// Reads [`ObservedState::other_ledgers`] from the keys Secrets, which outlive their workflows.
@@ -409,6 +447,23 @@ fn observe_binding(
 }
 
 impl ObservedState {
+    pub(super) fn load_rules_files(&mut self, contents: &FileContents) {
+        if self
+            .workflow
+            .spec
+            .targets
+            .iter()
+            .any(|t| t.rules_source().is_some())
+        {
+            let running = self.running_config();
+            self.rules_files = effective_rules::resolve(
+                Arc::make_mut(&mut self.workflow),
+                contents,
+                running.as_ref(),
+            );
+        }
+    }
+
     /// Returns the unfinished pods of these components.
     pub(super) fn pods_of<'a>(&'a self, components: &'a [&str]) -> impl Iterator<Item = &'a Pod> {
         self.pods.iter().filter(|pod| {

@@ -39,6 +39,7 @@ pub fn build_status(
         observed_generation: generation,
         pools: draft.pools.clone(),
         backlog: draft.backlog.clone(),
+        rules_files: draft.rules_files.clone(),
     }
 }
 

@@ -1,23 +1,33 @@
 //! Validates the parts of a `RightsWorkflow` that refer to each other: identity resolution, mail,
-//! and the `optOut` and `retain` rules. As CEL rules, these checks would exceed the API server's
+//! and the rules of SQL targets. As CEL rules, these checks would exceed the API server's
 //! cost limit for the CRD. This module is pure.
 
 mod sql_rules;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, bail, ensure};
+use jiff::Timestamp;
 
 use self::sql_rules::SqlRules;
 use crate::common::effective_policy::Problem;
+use crate::common::schema_validation::Violation;
 use domicile_api::RightsWorkflowSpec;
 use domicile_api::conditions::reasons;
 use domicile_api::rights_mail::MailSpec;
-use domicile_api::rights_targets::{Comparison, OptOutRule, Resolution, RetainRule, TableErasure};
-use domicile_api::schema_pattern::SchemaPattern;
+use domicile_api::rights_targets::{
+    Comparison, ContentScan, DataMapEntry, OptOutRule, Resolution, RetainRule, SubjectData,
+    TableErasure, Target,
+};
+use domicile_api::schema_pattern::{SchemaPattern, is_system_schema};
+use domicile_api::table_name::split_or;
+use domicile_rules::schedule::next_due;
+
+const MAX_PROBLEMS_PER_TARGET: usize = 8;
 
 /// Returns the first problem of each rule.
-pub(super) fn check_rules(spec: &RightsWorkflowSpec) -> Vec<Problem> {
+#[must_use]
+pub fn check_rules(spec: &RightsWorkflowSpec) -> Vec<Problem> {
     let mut results = Vec::new();
     // Workers publish the target list and maintain the ledger, and start only for a target.
     if spec.targets.iter().all(|target| target.manual.is_some()) {
@@ -32,19 +42,27 @@ pub(super) fn check_rules(spec: &RightsWorkflowSpec) -> Vec<Problem> {
         results.push(check_mail(spec, mail).context("spec.mail"));
     }
     for target in &spec.targets {
-        let Some(sql) = SqlRules::from_target(target) else {
-            continue;
-        };
-        let location = |list: &str, table: &str| {
-            format!("target {}, {list} rule for table {table}", target.name)
-        };
-        for rule in sql.opt_out {
-            let result = check_opt_out(spec, &sql, rule);
-            results.push(result.with_context(|| location("optOut", &rule.table)));
+        let (name, violations) = (&target.name, check_sql_rules(spec, target));
+        if violations.is_empty() {
+            let needed = target
+                .system(None::<()>, &[])
+                .map(|system| system.required());
+            results.push(
+                check_declared(spec, needed.iter().flatten())
+                    .with_context(|| format!("target {name}")),
+            );
         }
-        for rule in sql.retain {
-            let result = check_retention(&sql, rule);
-            results.push(result.with_context(|| location("retain", &rule.table)));
+        results.extend(
+            violations
+                .iter()
+                .take(MAX_PROBLEMS_PER_TARGET)
+                .map(|v| Err(anyhow::anyhow!("target {name}, {}", v.message))),
+        );
+        if let Some(scan) = target.content_scan() {
+            results.push(
+                check_content_scan(spec, target, scan)
+                    .with_context(|| format!("target {name}, contentScan")),
+            );
         }
     }
     let to_problem = |error| Problem::new(reasons::INVALID, format!("{error:#}"));
@@ -53,6 +71,126 @@ pub(super) fn check_rules(spec: &RightsWorkflowSpec) -> Vec<Problem> {
         .filter_map(Result::err)
         .map(to_problem)
         .collect()
+}
+
+/// Returns the first problem of each rule and data map entry of one target.
+pub(super) fn check_sql_rules(spec: &RightsWorkflowSpec, target: &Target) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    let Some(sql) = SqlRules::from_target(target) else {
+        return violations;
+    };
+    let mut add =
+        |list: &str, index: usize, table: &str, result: anyhow::Result<()>| {
+            violations.extend(check_schema(target, table).and(result).err().map(|error| {
+                Violation {
+                    path: format!("{list}[{index}]"),
+                    message: format!(
+                        "{list} {} for table {table}: {error:#}",
+                        if list == "dataMap" { "entry" } else { "rule" }
+                    ),
+                }
+            }));
+        };
+    // MySQL's default database is known only from the target's URL, so only table names are compared.
+    let key = |table: &str| match split_or("public", table) {
+        (_, name) if target.mysql.is_some() => (String::new(), name),
+        qualified => qualified,
+    };
+    let listed = BTreeSet::from_iter(sql.erase.iter().map(|rule| key(&rule.table)));
+    for (index, rule) in sql.erase.iter().enumerate() {
+        let result = match rule
+            .joined_tables()
+            .find(|table| !listed.contains(&key(table)))
+        {
+            Some(to) => Err(anyhow::anyhow!(
+                "it refers to table {to}, which has no rule in this target. Add a rule for {to} under erase, or correct follow or referencedBy"
+            )),
+            None => check_declared(spec, rule.columns.values()),
+        };
+        add(
+            "erase",
+            index,
+            &rule.table,
+            result.and_then(|()| check_account_rule(spec.resolution_at(&target.name), &sql, rule)),
+        );
+    }
+    for (index, rule) in sql.opt_out.iter().enumerate() {
+        add(
+            "optOut",
+            index,
+            &rule.table,
+            check_opt_out(spec, &sql, rule),
+        );
+    }
+    for (index, rule) in sql.retain.iter().enumerate() {
+        add(
+            "retain",
+            index,
+            &rule.table,
+            check_retention(&sql, rule).and(check_declared(spec, rule.columns.values())),
+        );
+    }
+    for (index, entry) in sql.data_map.iter().enumerate() {
+        add("dataMap", index, &entry.table, check_entry(entry));
+    }
+    violations
+}
+
+/// In a store, workers get privileges on the tables that rules name.
+fn check_schema(target: &Target, table: &str) -> anyhow::Result<()> {
+    let is_store = target.postgresql.iter().any(|t| t.store_ref.is_some());
+    ensure!(
+        !is_store || !is_system_schema(&split_or("public", table).0),
+        "table {table} is in a system schema, which no rule may use: remove the rule"
+    );
+    Ok(())
+}
+
+fn check_entry(entry: &DataMapEntry) -> anyhow::Result<()> {
+    match (
+        entry.subject_data,
+        entry
+            .because
+            .as_ref()
+            .is_some_and(|text| !text.trim().is_empty()),
+    ) {
+        (SubjectData::Retained, false) => {
+            bail!("Retained needs a legal basis: state it in because")
+        }
+        (SubjectData::ErasedSeparately, false) => bail!(
+            "ErasedSeparately needs an explanation: state in because how and when the data is erased"
+        ),
+        _ => Ok(()),
+    }
+}
+
+fn check_content_scan(
+    spec: &RightsWorkflowSpec,
+    target: &Target,
+    scan: &ContentScan,
+) -> anyhow::Result<()> {
+    if let Some(schedule) = &scan.schedule {
+        ensure!(
+            next_due(schedule, Timestamp::UNIX_EPOCH)?.is_some(),
+            "the schedule never occurs: correct its day and month"
+        );
+    }
+    ensure!(
+        scan.url_from.is_none() || target.region.is_some(),
+        "Domicile manages the login for a store: remove urlFrom"
+    );
+    // The autoscaler counts steps, so it would not start a worker for a scan.
+    let mut pools = spec.workers.pools.iter().filter(|pool| {
+        target
+            .region
+            .as_ref()
+            .is_none_or(|region| *region == pool.region)
+    });
+    ensure!(
+        pools.any(|pool| pool.min > 0),
+        "a scan needs a running worker: give a pool in the target's region a min of at least 1"
+    );
+    Ok(())
 }
 
 fn check_declared<'a>(
@@ -117,7 +255,7 @@ fn check_resolution(spec: &RightsWorkflowSpec, resolution: &Resolution) -> anyho
             display_columns.is_empty(),
             "target {name} is a webhook, which has no columns: remove displayColumns"
         );
-    } else if let Some(sql) = SqlRules::from_target(target) {
+    } else if SqlRules::from_target(target).is_some() {
         let table = table
             .as_ref()
             .context("table is required for a SQL target: set it to the table of accounts")?;
@@ -125,7 +263,7 @@ fn check_resolution(spec: &RightsWorkflowSpec, resolution: &Resolution) -> anyho
             SchemaPattern::split(table).is_none(),
             "an ID from one schema could name another data subject in the next: remove * from table"
         );
-        check_account_rules(resolution, table, &sql)?;
+        check_schema(target, table)?;
     } else {
         bail!("target {name} cannot be queried: name a PostgreSQL, MySQL or Webhook target");
     }
@@ -138,15 +276,16 @@ fn check_resolution(spec: &RightsWorkflowSpec, resolution: &Resolution) -> anyho
 
 /// A rule that finds accounts by the address would also erase an account that takes the address
 /// after the lookup.
-fn check_account_rules(
-    resolution: &Resolution,
-    table: &str,
+fn check_account_rule(
+    resolution: Option<&Resolution>,
     sql: &SqlRules<'_>,
+    rule: &TableErasure,
 ) -> anyhow::Result<()> {
-    for rule in sql
-        .erase
-        .iter()
-        .filter(|rule| sql.tables_overlap(&rule.table, table))
+    if let Some(resolution) = resolution
+        && resolution
+            .table
+            .iter()
+            .any(|table| sql.tables_overlap(&rule.table, table))
     {
         ensure!(
             rule.columns
@@ -156,7 +295,7 @@ fn check_account_rules(
                     .columns
                     .keys()
                     .any(|column| resolution.columns.contains_key(column)),
-            "a rule for table {table} searches by a column in spec.resolve.where, so it could erase another person's account with the \
+            "it searches by a column in spec.resolve.where, so it could erase another person's account with the \
              same value: remove the rule, or search by an identifier in yields"
         );
     }
@@ -202,7 +341,6 @@ fn check_opt_out(
     check_declared(spec, rule.columns.values())
 }
 
-/// The rule's identifiers are checked together with those of the erasure rules.
 fn check_retention(sql: &SqlRules<'_>, rule: &RetainRule) -> anyhow::Result<()> {
     ensure!(
         rule.to_table_rule().selects_rows(),

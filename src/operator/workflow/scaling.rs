@@ -373,8 +373,14 @@ pub(super) fn connections_per_worker(workflow: &RightsWorkflow) -> u32 {
     });
     let resolve_target = workflow.spec.resolve.as_ref().map(|r| &r.target);
     let to_targets = colocated_targets.map(|target| {
-        let has_opt_outs = target.postgresql.iter().any(|p| !p.opt_out.is_empty());
-        let has_retention = target.postgresql.iter().any(|p| !p.retain.is_empty());
+        let has_opt_outs = target
+            .postgresql
+            .iter()
+            .any(|p| !p.opt_out.is_empty() || p.rules_from.is_some());
+        let has_retention = target
+            .postgresql
+            .iter()
+            .any(|p| !p.retain.is_empty() || p.rules_from.is_some());
         // Opt-outs write and read back on connections of their own. Resolutions and the counts of
         // retained rows each read on one.
         CONNECTIONS_PER_TARGET

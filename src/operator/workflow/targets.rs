@@ -39,6 +39,17 @@ pub struct TargetIssue {
 #[must_use]
 pub fn collect_issues(observed: &ObservedState) -> Vec<TargetIssue> {
     let mut issues = cluster_issues(observed).unwrap_or_default();
+    issues.extend(
+        observed
+            .rules_files
+            .outdated
+            .iter()
+            .map(|problem| TargetIssue {
+                blocks_readiness: true,
+                reason: problem.reason,
+                message: problem.message.clone(),
+            }),
+    );
     let local = observed.locality().local_part();
     let mut without_credentials = BTreeSet::new();
     for target in &local.spec.targets {

@@ -13,6 +13,7 @@ mod lost_keys;
 mod operations;
 mod residency;
 mod rotation;
+mod rules_files;
 mod shadow_workflow;
 mod targets;
 mod worker_status;

@@ -25,18 +25,18 @@ use crate::common::effective_policy::{PolicyUsage, Problem};
 use crate::common::metadata::WORKER;
 use crate::common::store_database::store_database;
 use crate::coordination::CoordinationError;
+use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::reasons;
 use domicile_api::privacy_data_store::DatabaseAccess;
 use domicile_api::privacy_data_store::{RightsAccess, TableAccess};
 use domicile_api::residency_policy::Data;
-use domicile_api::rights_targets::{PostgreSqlTarget, Resolution, TableErasure, Target};
+use domicile_api::rights_targets::{PostgreSqlTarget, Resolution, Target};
 use domicile_api::rights_workflow::WorkerPool;
-use domicile_api::schema_pattern::is_system_schema;
-use domicile_api::table_name::split_or;
-use domicile_api::{PrivacyDataStore, RightsWorkflowSpec};
 use domicile_coordination::store_declaration::merge_table_access;
 use domicile_requests::workflow_file;
 use domicile_rules::residency::ResidencyPermissions;
+
+const MAX_CONFIG_BYTES: usize = 1 << 20;
 
 /// The part of a workflow's spec that the residency policy permits, and the problems with the rest.
 #[derive(Clone, Debug)]
@@ -164,6 +164,16 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec<'_>, Problem> 
         validated.store_conflicts.push(conflict.message);
     }
     match resolve_config(observed, &mut validated.access) {
+        Ok(config)
+            if config
+                .to_json()
+                .is_ok_and(|json| json.len() > MAX_CONFIG_BYTES) =>
+        {
+            let message = "the rules of all targets exceed the 1 MiB of the workers' ConfigMap, even when compressed: use schema patterns and wildcards";
+            validated
+                .problems
+                .push(Problem::new(reasons::INVALID, message.to_owned()));
+        }
         // The running pods must not receive a refused target.
         Ok(config) => validated.config = Some(config).filter(|_| !is_refused),
         Err(problems) => validated.problems.extend(problems),
@@ -195,6 +205,7 @@ fn resolve_config(
     let workflow = &observed.workflow;
     let (name, spec) = (workflow.name_any(), &workflow.spec);
     let mut problems = observed.locality().problems(&observed.clusters.local);
+    problems.extend(observed.rules_files.unusable.clone());
     problems.extend(check_rules(spec));
     let ledger = &spec.ledger_ref.name;
     let entry = |access: &mut BTreeMap<String, RightsAccess>, store: &str| {
@@ -236,6 +247,7 @@ fn resolve_config(
             store_access
                 .tables
                 .extend(table_access(postgres, resolution));
+            store_access.content_scan |= postgres.content_scan.is_some();
             access.insert(store.name.clone(), store_access);
         }
     }
@@ -367,14 +379,7 @@ fn resolve_target(
 ) -> Result<Option<workflow_file::Target>, Problem> {
     let locality = observed.locality();
     let pools: BTreeSet<&str> = locality.pools_for(target).map(|p| &*p.region).collect();
-    if let Some(postgres) = &target.postgresql {
-        check_joined_tables(&target.name, &postgres.erase, |t| split_or("public", t))?;
-    }
-    if let Some(mysql) = &target.mysql {
-        // The default database is known only from the target's URL, so compare table names alone.
-        let table_key = |t: &str| (String::new(), split_or("", t).1);
-        check_joined_tables(&target.name, &mysql.erase, table_key)?;
-    }
+
     let spec = &observed.workflow.spec;
     let reference = target
         .postgresql
@@ -387,7 +392,7 @@ fn resolve_target(
         }
         Some(reference) => {
             let field = format!("target {}", target.name);
-            check_system_schemas(spec, target)?;
+
             let store = observed.stores.get(&reference.name);
             // Stores of the same name in several clusters would count as one target.
             if locality.is_shared()
@@ -433,16 +438,6 @@ fn resolve_target(
             target.name, target.kind
         ),
     })?;
-    let mut needed = system.required().into_iter();
-    if let Some(unknown) = needed.find(|name| !spec.identifiers.contains(name)) {
-        return Err(Problem {
-            reason: reasons::INVALID,
-            message: format!(
-                "target {} uses the identifier {unknown}, which is not listed in spec.identifiers: correct the name, or add it to the list",
-                target.name
-            ),
-        });
-    }
     let cluster = target.cluster.iter().map(|name| format!("cluster {name}"));
     let target_regions = Vec::from_iter(regions.iter().cloned().chain(cluster)).join(", ");
     regions.retain(|r| pools.contains(r.as_str()));
@@ -467,51 +462,6 @@ fn resolve_target(
         login: target.login(),
         system,
     }))
-}
-
-/// Checks that every joined table has an erasure rule of its own. When a rule joins to a table,
-/// that table's rule identifies the data subject's rows in it. `table_key` maps a table name to the
-/// schema and name to compare.
-///
-/// All other rule checks need the database and are made by the workers' coverage scans.
-fn check_joined_tables(
-    target: &str,
-    erase: &[TableErasure],
-    table_key: fn(&str) -> (String, String),
-) -> Result<(), Problem> {
-    let listed: BTreeSet<(String, String)> = erase.iter().map(|e| table_key(&e.table)).collect();
-    let mut followed = erase.iter().flat_map(|e| {
-        let tables = e.joined_tables();
-        tables.map(|to| (e.table.as_str(), to.as_str()))
-    });
-    match followed.find(|(_, to)| !listed.contains(&table_key(to))) {
-        None => Ok(()),
-        Some((table, to)) => Err(Problem {
-            reason: reasons::INVALID,
-            message: format!(
-                "target {target}: the rule for table {table} refers to table {to}, which has no rule in this target. Add a rule for \
-                 {to} under erase, or correct the follow or referencedBy field of the rule for {table}"
-            ),
-        }),
-    }
-}
-
-/// Checks that no rule for a store names a table of PostgreSQL or Domicile, on which the workers
-/// would get privileges.
-fn check_system_schemas(spec: &RightsWorkflowSpec, target: &Target) -> Result<(), Problem> {
-    let tables = target.postgresql.iter();
-    let mut tables =
-        tables.flat_map(|postgres| table_access(postgres, spec.resolution_at(&target.name)));
-    match tables.find(|access| is_system_schema(&split_or("public", &access.table).0)) {
-        None => Ok(()),
-        Some(access) => Err(Problem {
-            reason: reasons::INVALID,
-            message: format!(
-                "target {}: table {} is in a system schema, which no rule may use: remove the rule",
-                target.name, access.table
-            ),
-        }),
-    }
 }
 
 /// Returns the table privileges that each rule of a PostgreSQL target needs.

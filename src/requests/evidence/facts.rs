@@ -108,6 +108,7 @@ facts! {
     // Verification.
     ReadAt(Timestamp), read_at, "readAt", "read at";
     ReadFrom(String), read_from, "readFrom", "read from";
+    Coverage(String), coverage, "coverage", "coverage of the rules";
     Standbys(StandbyCounts), standbys, "standbys", "standbys";
     StandbysNote(String), standbys_note, "standbys", "standbys";
     Secondaries(StandbyCounts), secondaries, "secondaries", "secondaries";

@@ -232,6 +232,7 @@ impl StepOutcome {
                 | EncryptedRowKeys(_)
                 | ReadAt(_)
                 | ReadFrom(_)
+                | Coverage(_)
                 | ExportedBytes(_)
                 | PossibleSecrets(_)
                 | AttestedBy(_)

@@ -97,6 +97,8 @@ pub fn target(name: &str, erase: Vec<TableErasure>) -> Target {
             erase,
             opt_out: Vec::new(),
             retain: Vec::new(),
+            data_map: None,
+            content_scan: None,
         },
     }
 }

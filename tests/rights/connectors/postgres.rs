@@ -110,6 +110,8 @@ pub fn target(name: &str, store: Option<StoreDatabase>, erase: Vec<TableErasure>
             erase,
             opt_out: Vec::new(),
             retain: Vec::new(),
+            data_map: None,
+            content_scan: None,
         },
     }
 }

@@ -83,7 +83,7 @@ fn assert_check_covers_withhold_and_unknown_fields(job: &CiJob, draft: &str) {
     for (field, entry, status, expected) in [
         ("withhold", "users.email", 0, "no drift"),
         ("withhold", "users.pin", 3, "withhold entry users.pin"),
-        ("withold", "users.email", 3, "unknown field withold"),
+        ("withold", "users.email", 3, "withold: unknown field"),
     ] {
         let mut workflow: Value = serde_yaml::from_str(draft).unwrap();
         workflow["spec"]["targets"][0][field] = json!([entry]);
@@ -95,13 +95,19 @@ fn assert_check_covers_resolve_and_opt_out(job: &CiJob, draft: &str) {
     let mut workflow: Value = serde_yaml::from_str(draft).unwrap();
     for (target, yielded, (column, value), status, expected) in [
         ("app", "id", ("do_not_sell", "true"), 0, "no drift"),
-        ("crm", "pk", ("do_not_sell", "true"), 0, "no drift"),
+        (
+            "crm",
+            "pk",
+            ("do_not_sell", "true"),
+            3,
+            "target crm is not in spec.targets",
+        ),
         (
             "app",
             "pk",
             ("do_not_sell", "true"),
             3,
-            "error: resolve: table users has no column pk",
+            "spec.resolve cannot be applied: table users has no column pk",
         ),
         (
             "app",
@@ -282,7 +288,7 @@ fn assert_dry_run_applies_retain_rules(job: &CiJob) {
     job.run(DRY_RUN, "1", 3, "deletes retained rows of dispute");
     retain["onyl"] = json!({ "user_id": "2" });
     job.save_target(&json!({ "erase": [erase], "retain": [retain] }));
-    job.run(DRY_RUN, "1", 1, "unknown field onyl");
+    job.run(DRY_RUN, "1", 1, "onyl: unknown field");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -379,4 +385,54 @@ async fn dry_run_sums_tenants_and_does_not_count_views_as_deleted() {
     retained["basis"] = json!("law");
     job.save_target(&json!({ "erase": [rule("list")], "retain": [retained] }));
     job.run(DRY_RUN, EMAIL, 0, "keep (retained)  70");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn check_rejects_what_the_api_server_or_the_operator_would() {
+    let job = CiJob::start("CREATE TABLE users (id int PRIMARY KEY, email text)").await;
+    let draft = job.run("--url-env DB --ca-file ca.crt --subject users", "", 0, "");
+    let with_rules = |rules: Value| {
+        let mut workflow: Value = serde_yaml::from_str(&draft).unwrap();
+        json_patch::merge(&mut workflow["spec"]["targets"][0]["postgresql"], &rules);
+        workflow.to_string()
+    };
+    let rules = vec![json!({"table": "users", "where": {"id": "userId"}}); 71];
+    for (rules, expected) in [
+        (
+            json!({"erase": rules}),
+            "at most 64: move the rules to a file",
+        ),
+        (
+            json!({"erase": [{"table": "users"}]}),
+            "set where, follow or referencedBy",
+        ),
+        (json!({"erase": null}), "set either erase or rulesFrom"),
+        (
+            json!({"dataMap": [{"table": "log", "subjectData": "Retained"}]}),
+            "needs a legal basis",
+        ),
+    ] {
+        job.run(CHECK, &with_rules(rules), 3, expected);
+    }
+
+    let file = json!({"erase": rules, "dataMap": []}).to_string();
+    let digest = domicile::operator::workflow::rules_file::digest(&file);
+    let source = json!({"configMapKeyRef": {"name": "rules", "key": "app.yaml"}, "sha256": digest});
+    let workflow = with_rules(json!({"erase": null, "dataMap": null, "rulesFrom": source}));
+    job.run(CHECK, &workflow, 3, "pass the file with --rules-file");
+    let config_map =
+        json!({"kind": "ConfigMap", "metadata": {"name": "rules"}, "data": {"app.yaml": file}});
+    job.run(
+        CHECK,
+        &format!("{config_map}\n---\n{workflow}"),
+        0,
+        "no drift",
+    );
+    std::fs::write(job.0.tls_dir.path().join("app.yaml"), file + "\n").unwrap();
+    job.run(
+        &format!("{CHECK} --rules-file app.yaml"),
+        &workflow,
+        3,
+        "sha256 is not the digest",
+    );
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use domicile::api::RightsWorkflow;
 use domicile::api::rights_targets::TableErasure;
-use domicile::api::rights_workflow::{AcceptedBecause, AcceptedOmission};
+
 use domicile::erasure::discovery::{self, Draft, WorkflowSettings};
 use domicile::erasure::{Connector as _, ConnectorLimits, PostgreSqlConnector, Subject};
 use domicile::requests::model::Severity;
@@ -12,7 +12,7 @@ use kube::CustomResourceExt as _;
 use kube_cel::{Validator, compile_schema};
 use serde_json::Value;
 
-use super::postgres::{PostgresFixture, WORKER_ROLE, postgres_with_schema, rule, target};
+use super::postgres::{PostgresFixture, WORKER_ROLE, postgres_with_schema, target};
 use super::suite::{TargetFixture, assert_absent, erase_ok, identifiers};
 
 fn build_connector(fixture: &PostgresFixture, rules: &[TableErasure]) -> PostgreSqlConnector {
@@ -86,7 +86,7 @@ async fn assert_erases_only_eva(
     subject: &[(&str, &str)],
 ) {
     let connector = build_connector(fixture, &draft.rules());
-    let findings = connector.check_drift("app", &[], &[]).await.unwrap();
+    let findings = connector.check().await.unwrap();
     assert!(
         findings.iter().all(|f| f.severity != Severity::Blocking),
         "{findings:#?}"
@@ -283,10 +283,7 @@ async fn draft_does_not_confuse_ids_of_different_tenants() {
     assert_eq!(list_tables(&by_schema, true), "t_*.notes t_*.users");
     let yaml = by_schema.to_yaml(&WorkflowSettings::default());
     assert!(!yaml.contains("resolve:"), "{yaml}");
-    assert_eq!(
-        list_drift(&fixture, &by_schema.rules(), &[]).await,
-        ["t_*.visits"]
-    );
+
     assert_erases_only_eva(&fixture, &by_schema, &[("email", "Eva@x")]).await;
     fixture
         .server
@@ -294,65 +291,4 @@ async fn draft_does_not_confuse_ids_of_different_tenants() {
         .await;
     let error = draft(&fixture, "t_*.users").await.unwrap_err().to_string();
     assert!(error.contains("schemas t_a and t_b differ"), "{error}");
-}
-
-async fn list_drift(
-    fixture: &PostgresFixture,
-    rules: &[TableErasure],
-    accepted: &[AcceptedOmission],
-) -> Vec<String> {
-    let findings = build_connector(fixture, rules)
-        .check_drift("app", &[], accepted)
-        .await
-        .unwrap();
-    let drift = findings.iter().filter(|f| f.severity != Severity::Advice);
-    drift.map(|finding| finding.name().to_owned()).collect()
-}
-
-#[tokio::test]
-async fn drift_check_extends_coverage_scan_and_honors_accepted_omissions() {
-    let fixture = postgres_with_schema(
-        "CREATE TABLE users (id int PRIMARY KEY);
-         CREATE TABLE invoices (user_id int REFERENCES users, street text)",
-    )
-    .await;
-    let rules = [
-        rule("users", "id", "userId", &[]),
-        rule("invoices", "user_id", "userId", &["user_id", "street"]),
-    ];
-    let harmless = "ALTER TABLE users ADD phone text; ALTER TABLE invoices ADD email_sent bool;
-        CREATE TABLE devices (owner int REFERENCES users ON DELETE CASCADE, ip inet);
-        CREATE TABLE admins (email text) INHERITS (users); CREATE TABLE products (name text)";
-    fixture.server.execute(harmless).await;
-    assert_eq!(list_drift(&fixture, &rules, &[]).await, [""; 0]);
-
-    let personal = "ALTER TABLE invoices ADD phone text; CREATE TABLE leads (last_name text);
-        CREATE TABLE posts (author_id int); CREATE TABLE visits (user_id int, ip inet)";
-    fixture.server.execute(personal).await;
-    assert_eq!(
-        list_drift(&fixture, &rules, &[]).await,
-        ["visits", "invoices.phone", "leads", "posts"]
-    );
-    let scan = build_connector(&fixture, &rules)
-        .run_coverage_scan()
-        .await
-        .unwrap();
-    assert_eq!(
-        Vec::from_iter(scan.into_iter().filter_map(|f| f.about)),
-        ["visits"]
-    );
-
-    let accepted = [
-        ("app", "visits"),
-        ("app", "invoices.phone"),
-        ("app", "posts"),
-        ("other", "leads"),
-    ];
-    let accepted = accepted.map(|(target, omission)| AcceptedOmission {
-        target: target.into(),
-        omission: omission.into(),
-        reason: AcceptedBecause::NobodyInIt,
-        because: None,
-    });
-    assert_eq!(list_drift(&fixture, &rules, &accepted).await, ["leads"]);
 }

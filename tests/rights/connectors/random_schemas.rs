@@ -114,7 +114,8 @@ async fn check_model(
     let rules: Vec<TableErasure> = serde_json::from_value(json!(model.rules)).unwrap();
     let database = postgres.database(&[&postgres.server.address]);
     let address = PgConnector::for_store(&database, WORKER_ROLE, postgres.tls_dir.path(), "test");
-    let inspector = PostgreSqlConnector::for_inspection(address.unwrap(), &rules);
+    let inspector =
+        PostgreSqlConnector::for_inspection(address.unwrap().into(), &rules, Default::default());
     let connector = postgres.connector_for_rules(rules);
     let subject = [identifiers(&[("personId", "1"), ("code", "1")])];
     let findings = connector.check().await.unwrap();

@@ -116,11 +116,15 @@ fn system_config(kind: &str, port: u16) -> System {
             erase: table(),
             opt_out: Vec::new(),
             retain: Vec::new(),
+            data_map: None,
+            content_scan: None,
         },
         "MySQL" => System::MySql {
             erase: table(),
             opt_out: Vec::new(),
             retain: Vec::new(),
+            data_map: None,
+            content_scan: None,
         },
         "MongoDB" => {
             let rule = serde_json::json!({"collection": "a", "where": {"id": "id"}});

@@ -430,6 +430,8 @@ pub fn target(name: &str, regions: &[&str]) -> Target {
             erase: Vec::<TableErasure>::new(),
             opt_out: Vec::new(),
             retain: Vec::new(),
+            data_map: None,
+            content_scan: None,
         },
     }
 }

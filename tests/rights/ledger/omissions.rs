@@ -153,6 +153,7 @@ async fn omission_holds_requests_until_it_is_accepted() {
             ]
         );
         let acceptance = Acceptance {
+            exported: false,
             reason: "KeptKnowingly".to_owned(),
             because: Some("for the tax office".to_owned()),
         };
@@ -382,6 +383,7 @@ async fn acceptance_quoting_legacy_text_closes_held_request() {
             about: "audit.history".to_owned(),
             detail: None,
             accepted: Some(Acceptance {
+                exported: false,
                 reason: "KeptKnowingly".to_owned(),
                 because: Some("for the tax office".to_owned()),
             }),

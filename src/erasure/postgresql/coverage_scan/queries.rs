@@ -7,6 +7,8 @@
 //! is an array of table OIDs unless stated otherwise. Columns that some PostgreSQL versions lack
 //! are read through `to_jsonb`, so that one query works on all versions.
 
+use crate::postgresql::keys::is_enforced;
+
 /// Expands to SQL that formats a name as a workflow writes it: quoted if it contains a dot or a
 /// double quote.
 macro_rules! quoted_name {
@@ -43,10 +45,13 @@ macro_rules! workflow_table_name {
 /// temporary table.
 macro_rules! is_user_table {
     () => {
-        "c.oid >= 16384 AND c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND c.relnamespace <> 'pg_toast'::regnamespace \
+        is_user_table!("'r', 'p'")
+    };
+    ($kinds:literal) => {
+        concat!("c.oid >= 16384 AND c.relkind IN (", $kinds, ") AND c.relpersistence <> 't' AND c.relnamespace <> 'pg_toast'::regnamespace \
          AND c.relnamespace NOT IN (SELECT oid FROM pg_namespace WHERE nspname IN ('domicile', 'information_schema')) \
          AND NOT EXISTS (SELECT FROM pg_depend AS e \
-           WHERE e.classid = 'pg_class'::regclass AND e.objid = c.oid AND e.deptype = 'e')"
+           WHERE e.classid = 'pg_class'::regclass AND e.objid = c.oid AND e.deptype = 'e')")
     };
 }
 
@@ -80,7 +85,9 @@ pub const FOREIGN_KEYS_SQL: &str = concat!(
     "WITH RECURSIVE gone(oid) AS ( \
        SELECT unnest($1) \
        UNION SELECT k.conrelid FROM gone AS g JOIN pg_constraint AS k ON k.confrelid = g.oid \
-       WHERE k.contype = 'f' AND k.confdeltype = 'c') \
+       WHERE k.contype = 'f' AND k.confdeltype = 'c' AND ",
+    is_enforced!(),
+    ") \
      SELECT k.conname AS name, k.conrelid::int8 AS child, ",
     workflow_table_name!("k.conrelid"),
     " AS child_name, ",
@@ -94,7 +101,9 @@ pub const FOREIGN_KEYS_SQL: &str = concat!(
        EXISTS (SELECT FROM pg_index AS i WHERE i.indrelid = k.conrelid AND i.indisvalid AND i.indpred IS NULL \
          AND i.indkey[0] = ANY (k.conkey)) AS indexed \
      FROM gone AS g JOIN pg_constraint AS k ON k.confrelid = g.oid JOIN pg_class AS c ON c.oid = k.conrelid \
-     WHERE k.contype = 'f' AND k.conparentid = 0 ORDER BY k.conrelid, k.conname"
+     WHERE k.contype = 'f' AND k.conparentid = 0 AND ",
+    is_enforced!(),
+    " ORDER BY k.conrelid, k.conname"
 );
 
 /// Selects the materialized views that depend on the tables, directly or through views, other
@@ -276,14 +285,15 @@ pub const INACTIVE_SLOTS_SQL: &str = "SELECT slot_name AS name FROM pg_replicati
 pub const OLD_PREPARED_TRANSACTIONS_SQL: &str = "SELECT count(*) AS count FROM pg_prepared_xacts \
      WHERE database = current_database() AND prepared < now() - interval '1 hour'";
 
-/// Selects every user table except partitions, as a [`crate::discovery::schema::Table`]. The
+/// Selects every user table and materialized view except partitions, as a [`crate::schema::Table`]. The
 /// constraints and triggers of a table's descendants count as its own.
 ///
 /// A check constraint is assumed to accept NULL if it has one column and does not test for NULL.
 /// Bit 8 of `tgtype` and event 4 of a rewrite rule stand for `DELETE`. A column of a partition key
 /// has an internal dependency on its table.
 pub const ALL_TABLES_SQL: &str = concat!(
-    "SELECT c.oid::int8 AS oid, s.nspname AS schema, c.relname AS bare_name, array_remove(f.oids, c.oid)::int8[] AS descendants, \
+    "SELECT c.oid::int8 AS oid, s.nspname AS schema, c.relname AS bare_name, c.relkind AS kind, \
+       array_remove(f.oids, c.oid)::int8[] AS descendants, \
        ARRAY(SELECT a.attname FROM pg_constraint AS k JOIN pg_attribute AS a ON a.attrelid = c.oid AND a.attnum = ANY (k.conkey) \
          WHERE k.conrelid = c.oid AND k.contype = 'p' ORDER BY a.attnum) AS primary_key, \
        ARRAY(SELECT DISTINCT a.attname FROM pg_constraint AS k, \
@@ -325,6 +335,6 @@ pub const ALL_TABLES_SQL: &str = concat!(
            FROM pg_index AS i WHERE indrelid = ANY (f.oids) AND indisunique) AS k(owner, numbers, checked, required, sole), \
        LATERAL (SELECT attname FROM pg_attribute WHERE attrelid = k.owner AND attnum = ANY (k.numbers) OFFSET 0) AS a) AS r \
      WHERE NOT c.relispartition AND ",
-    is_user_table!(),
+    is_user_table!("'r', 'p', 'm', 'f'"),
     " ORDER BY 2, 3"
 );

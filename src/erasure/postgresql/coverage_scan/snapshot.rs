@@ -6,7 +6,7 @@
 
 use serde::Deserialize;
 
-use super::function_source::{FunctionDefinition, ReferencedTable};
+use crate::function_source::{FunctionDefinition, ReferencedTable};
 use crate::tenants::TenantSchemas;
 use domicile_requests::model::Finding;
 
@@ -244,7 +244,7 @@ pub struct LookAlikeTable {
     #[serde(rename = "of")]
     pub original: String,
     /// The number of columns.
-    pub columns: i64,
+    pub columns: usize,
 }
 
 /// An unlisted table with columns that are named like an identifier.

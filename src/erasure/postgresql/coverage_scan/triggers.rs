@@ -4,15 +4,16 @@
 
 use std::collections::HashSet;
 
-use super::function_source::{
-    FunctionDefinition, TableAccess, TableOperation, scan_source, table_accesses,
-};
 use super::report::{CoveredTables, ReportBuilder};
 use super::snapshot::{CatalogSnapshot, Trigger};
+use crate::function_source::{
+    FunctionDefinition, TableAccess, TableOperation, scan_source, table_accesses,
+    writes_to_unknown_table,
+};
 use crate::legacy_text;
 use crate::postgresql::finding_kinds as kinds;
 use crate::postgresql::statements::quote_ident;
-use domicile_requests::model::Severity;
+use domicile_requests::model::{Finding, Severity};
 
 /// The trigger function of the `lo` extension, which removes the large object that a column refers
 /// to.
@@ -79,15 +80,23 @@ pub fn check(snapshot: &CatalogSnapshot, covered: &CoveredTables<'_>, report: &m
                 legacy_text::trigger_skips_deletion(name, table),
             );
         }
-        if references.has_dynamic_table {
-            report.add_omission(
+        if references.has_dynamic_table
+            || writes_to_unknown_table(trigger.function, &snapshot.functions)
+        {
+            let detail = format!(
+                "trigger {name} on {table} writes to tables whose names are built dynamically, so the coverage scan cannot identify \
+                 them: add rules for those that hold personal data"
+            );
+            let finding = Finding::new(Severity::Omission, detail)
+                .with_object(format!("tables filled by trigger {name} of {table}"))
+                .with_legacy_detail(legacy_text::trigger_with_dynamic_sql(name, table));
+            report.add(
                 "triggers that write to other tables",
-                &format!("tables filled by trigger {name} of {table}"),
-                format!(
-                    "trigger {name} on {table} writes to tables whose names are built dynamically, so the coverage scan cannot identify \
-                     them: add rules for those that hold personal data"
-                ),
-                legacy_text::trigger_with_dynamic_sql(name, table),
+                if references.has_dynamic_table {
+                    finding
+                } else {
+                    finding.deferrable_since_49()
+                },
             );
         }
     }

@@ -23,7 +23,7 @@ use domicile_api::rights_targets::{Target, TargetLogin, files};
 use domicile_api::rights_workflow::WorkerPool;
 use domicile_api::{RightsWorkflow, labels};
 use domicile_cloud::environment::SERVICE_ACCOUNT_VARIABLE;
-use domicile_requests::workflow_file::V2_KEY;
+use domicile_requests::workflow_file::{V2_KEY, V3_KEY};
 
 /// The name of the HTTPS port of the gateway and the desk.
 pub const HTTPS_PORT_NAME: &str = "https";
@@ -241,8 +241,10 @@ fn config_hash(config: &str) -> String {
     let mut content: Value = serde_json::from_str(config).unwrap_or_else(|_| json!(config));
     if let Value::Object(fields) = &mut content {
         fields.remove(REVISION_FIELD);
-        if let Some(Value::Object(section)) = fields.get_mut(V2_KEY) {
-            section.remove(REVISION_FIELD);
+        for key in [V2_KEY, V3_KEY] {
+            if let Some(Value::Object(section)) = fields.get_mut(key) {
+                section.remove(REVISION_FIELD);
+            }
         }
     }
     // `login.ca` repeats what the pod's volumes show, and earlier releases did not hash it.

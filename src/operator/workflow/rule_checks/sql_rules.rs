@@ -1,7 +1,7 @@
 //! Compares the tables and columns that the rules of PostgreSQL and MySQL targets name.
 
 use domicile_api::RightsWorkflowSpec;
-use domicile_api::rights_targets::{OptOutRule, RetainRule, TableErasure, Target};
+use domicile_api::rights_targets::{DataMapEntry, OptOutRule, RetainRule, TableErasure, Target};
 use domicile_api::table_name::may_overlap;
 
 /// The rules of one SQL target.
@@ -10,13 +10,14 @@ pub(super) struct SqlRules<'a> {
     pub(super) erase: &'a [TableErasure],
     pub(super) opt_out: &'a [OptOutRule],
     pub(super) retain: &'a [RetainRule],
+    pub(super) data_map: &'a [DataMapEntry],
 }
 
 impl<'a> SqlRules<'a> {
     pub(super) fn from_target(target: &'a Target) -> Option<Self> {
-        let (erase, opt_out, retain) = match (&target.postgresql, &target.mysql) {
-            (Some(sql), _) => (&sql.erase, &sql.opt_out, &sql.retain),
-            (_, Some(sql)) => (&sql.erase, &sql.opt_out, &sql.retain),
+        let (erase, opt_out, retain, data_map) = match (&target.postgresql, &target.mysql) {
+            (Some(sql), _) => (&sql.erase, &sql.opt_out, &sql.retain, &sql.data_map),
+            (_, Some(sql)) => (&sql.erase, &sql.opt_out, &sql.retain, &sql.data_map),
             _ => return None,
         };
         Some(Self {
@@ -24,6 +25,7 @@ impl<'a> SqlRules<'a> {
             erase,
             opt_out,
             retain,
+            data_map: data_map.as_deref().unwrap_or_default(),
         })
     }
 
@@ -50,7 +52,10 @@ impl<'a> SqlRules<'a> {
             .targets
             .iter()
             .filter(|t| is_same_database(self.target, t));
-        for sql in targets.filter_map(SqlRules::from_target) {
+        for sql in std::iter::once(self.target)
+            .chain(targets)
+            .filter_map(SqlRules::from_target)
+        {
             let name = &sql.target.name;
             if let Some(resolution) = spec.resolve.as_ref().filter(|r| r.target == *name)
                 && let Some(accounts) = &resolution.table

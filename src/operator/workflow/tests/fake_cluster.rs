@@ -146,6 +146,7 @@ pub(super) struct FakeCluster {
     /// The summary that a read of the ledger returns.
     pub(super) ledger: LedgerSummary,
     pub(super) ledger_reachable: bool,
+    pub(super) rules_files: crate::workflow::effective_rules::FileContents,
 }
 
 impl FakeCluster {
@@ -158,6 +159,7 @@ impl FakeCluster {
         let stores = [store("main", &["us-west", "us-east"])];
         Self {
             observed: ObservedState {
+                rules_files: Default::default(),
                 workflow: Arc::new(workflow),
                 namespace_labels: BTreeMap::new(),
                 namespace_terminating: false,
@@ -201,11 +203,14 @@ impl FakeCluster {
                 ..LedgerSummary::default()
             },
             ledger_reachable: true,
+            rules_files: Default::default(),
         }
     }
 
     pub(super) fn plan(&self) -> Plan {
-        plan(&self.observed, &self.settings, self.now)
+        let mut observed = self.observed.clone();
+        observed.load_rules_files(&self.rules_files);
+        plan(&observed, &self.settings, self.now)
     }
 
     fn next_uid(&mut self) -> String {

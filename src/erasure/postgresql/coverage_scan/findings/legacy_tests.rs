@@ -3,13 +3,13 @@
 //!
 //! The literals are the output of commit 19dc5ed. Never update them.
 
-use super::super::function_source::{FunctionDefinition, ReferencedTable};
 use super::super::snapshot::{
     IncomingKey, ListedColumn, ListedTable, LookAlikeTable, MaterializedView, NameRow,
     PublishedTable, RewriteRule, SimilarTables, SubscribedTable, TableWithIdentifier, Trigger,
     UnlistedParent,
 };
 use super::*;
+use crate::function_source::{FunctionDefinition, ReferencedTable};
 use domicile_requests::model::{Finding, Severity};
 
 /// Returns a catalog with only the table `people`, whose OID is 1.

@@ -1,4 +1,10 @@
-//! The catalog data from which rules are drafted. Holds no contents of the application's rows.
+//! The catalog of a PostgreSQL or MySQL database. Holds no contents of the application's rows.
+//!
+//! - `links`: the references between tables, declared or guessed
+//! - `vocabulary`: guesses from its name what a table or column holds
+
+pub(crate) mod links;
+pub(crate) mod vocabulary;
 
 use std::collections::BTreeMap;
 
@@ -7,28 +13,63 @@ use serde::Deserialize;
 use crate::rule_graph::KeyConstraint;
 use domicile_api::table_name;
 
+/// The CRD's limit on the columns in `where`, `follow` and `referencedBy`.
+pub(crate) const MAX_KEY_COLUMNS: usize = 4;
+
 /// The application's tables and keys in one database.
 #[derive(Clone, Debug)]
 pub struct Schema {
-    /// Sorted by name. Excludes partitions, which the rules of their root table cover.
+    /// Sorted by schema and name. Excludes partitions, which the rules of their root table cover.
     pub(crate) tables: Vec<Table>,
     pub(crate) keys: Vec<KeyConstraint>,
+    /// The schema or MySQL database of the tables that rules name without one.
+    pub(crate) default_schema: String,
+    pub(crate) is_mysql: bool,
+    /// The statement that makes all tables visible, if the login may not see some.
+    pub(crate) missing_grant: Option<String>,
 }
 
 impl Schema {
-    pub(super) fn tables_by_oid(&self) -> BTreeMap<u32, &Table> {
+    pub(crate) fn tables_by_oid(&self) -> BTreeMap<u32, &Table> {
         self.tables.iter().map(|table| (table.oid, table)).collect()
     }
 
-    pub(super) fn find_table(&self, name: &str) -> Option<&Table> {
-        let (schema, name) = table_name::split_or("public", name);
-        let mut tables = self.tables.iter();
-        tables.find(|table| table.bare_name == name && table.schema == schema)
+    pub(crate) fn find_table(&self, name: &str) -> Option<&Table> {
+        let (schema, name) = table_name::split_or(&self.default_schema, name);
+        let position = self
+            .tables
+            .binary_search_by(|t| (&t.schema, &t.bare_name).cmp(&(&schema, &name)));
+        self.tables.get(position.ok()?)
+    }
+
+    pub(crate) fn sort_tables(&mut self) {
+        self.tables
+            .sort_by(|a, b| (&a.schema, &a.bare_name).cmp(&(&b.schema, &b.bare_name)));
     }
 }
 
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+pub enum TableKind {
+    #[default]
+    #[serde(rename = "r", alias = "p")]
+    Table,
+    #[serde(rename = "m")]
+    MaterializedView,
+    #[serde(rename = "f")]
+    Foreign,
+}
+
+/// A MySQL trigger. The PostgreSQL coverage scan reads triggers itself.
+#[derive(Clone, Debug)]
+pub struct Trigger {
+    pub name: String,
+    /// The names of the tables that it writes to, unless they are unknown.
+    pub destinations: Option<Vec<String>>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
 pub struct Table {
+    pub kind: TableKind,
     pub oid: u32,
     /// The name as a rule writes it.
     #[serde(skip)]
@@ -43,6 +84,8 @@ pub struct Table {
     pub descendant_key_columns: Vec<String>,
     /// Whether a deletion fires a trigger or a rewrite rule.
     pub has_delete_trigger: bool,
+    #[serde(skip)]
+    pub triggers: Vec<Trigger>,
 }
 
 impl Table {
@@ -62,7 +105,8 @@ impl Table {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub struct Column {
     pub name: String,
-    /// The name of the type, or of the base type for a domain.
+    /// The name of the type, or of the base type for a domain. MySQL's types have the name of their
+    /// counterpart in PostgreSQL.
     pub type_name: String,
     pub max_length: Option<usize>,
     pub not_null: bool,
@@ -100,6 +144,15 @@ impl Column {
             "date" | "timestamp" | "timestamptz" => TypeClass::Time,
             "bool" => TypeClass::Boolean,
             _ => TypeClass::Other,
+        }
+    }
+
+    /// Returns whether the column can carry text, bytes, JSON, a date, a location or a network address.
+    pub fn can_carry_content(&self) -> bool {
+        match (self.class(), self.type_name.as_str()) {
+            (TypeClass::Boolean | TypeClass::Uuid, _) => false,
+            (TypeClass::Number, _) | (_, "float4" | "float8" | "money") => self.is_profile(),
+            _ => true,
         }
     }
 

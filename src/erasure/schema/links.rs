@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::MAX_KEY_COLUMNS;
-use super::schema::{Column, Schema, Table, TypeClass, is_valid_name};
 use super::vocabulary::is_role;
+use super::{Column, Schema, Table, TypeClass, is_valid_name};
 use crate::polymorphic_columns::{GENERIC_ENTITIES, discriminator_column};
 use crate::rule_graph::OnDelete;
 use domicile_api::schema_pattern::SchemaPattern;

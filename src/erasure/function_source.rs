@@ -1,4 +1,4 @@
-//! Determines heuristically which tables a SQL or PL/pgSQL function reads and writes. The coverage
+//! Determines heuristically which tables a function or trigger body reads and writes. The coverage
 //! scan (a periodic check of a database's erasure rules) uses this to find triggers that copy
 //! personal data to other tables, or that would fail under the role of the worker that erases.
 //!
@@ -99,6 +99,8 @@ pub struct SourceReferences {
     /// Whether an `INSERT` or `DELETE` builds its table name dynamically, so that the table is
     /// unknown.
     pub has_dynamic_table: bool,
+    /// Whether an `EXECUTE` may write to a table that the body does not name in full.
+    pub has_unresolved_execute: bool,
     /// Whether the body contains `RETURN NULL`, with which a trigger skips a change.
     pub returns_null: bool,
 }
@@ -139,10 +141,10 @@ fn tokenize(text: &str) -> Vec<Token> {
                     last = c;
                 }
             }
-            ('"', _) => {
+            (quote @ ('"' | '`'), _) => {
                 let mut name = String::new();
                 while let Some(c) = rest.next() {
-                    if c == '"' && rest.next_if_eq(&'"').is_none() {
+                    if c == quote && rest.next_if_eq(&quote).is_none() {
                         break;
                     }
                     name.push(c);
@@ -185,11 +187,75 @@ fn parse_name_at(tokens: &[Token], position: usize) -> Option<(ObjectName, usize
     (!is_dot(position + 3)).then_some((name, 3))
 }
 
+/// Returns whether an `EXECUTE` runs a variable, or a write whose table name has a variable part.
+fn has_unresolved_execute(tokens: &[Token]) -> bool {
+    const COMMANDS: [&str; 7] = [
+        "select", "insert", "update", "delete", "merge", "notify", "set",
+    ];
+    tokens
+        .split(|token| *token == Token::Symbol(';'))
+        .any(|statement| {
+            let Some(sql) = statement.split(|token| token.is_keyword("execute")).nth(1) else {
+                return false;
+            };
+            let is_any = |at: usize, words: &[&str]| {
+                words
+                    .iter()
+                    .any(|word| sql.get(at).is_some_and(|token| token.is_keyword(word)))
+            };
+            let mut table_positions = (0..sql.len()).filter_map(|at| {
+                let is_update =
+                    is_any(at, &["update"]) && !is_any(at.wrapping_sub(1), &["for", "do", "key"]);
+                let at = if is_update {
+                    at + 1
+                } else {
+                    is_any(at, &["insert", "merge", "delete"]).then_some(at + 2)?
+                };
+                Some(at + usize::from(is_any(at, &["only"])))
+            });
+            let is_variable = |at| {
+                parse_name_at(sql, at).is_none_or(|(table, length)| {
+                    let parts = table.schema.iter().chain([&table.name]);
+                    matches!(sql.get(at + length), Some(Token::Symbol('%' | '|' | ',')))
+                        || parts.into_iter().any(|part| part.contains(['%', '|']))
+                })
+            };
+            !(0..sql.len()).any(|at| is_any(at, &COMMANDS)) || table_positions.any(is_variable)
+        })
+}
+
+/// Returns whether the function with the OID `function`, or one that it may call, writes to a table that
+/// cannot be identified.
+#[must_use]
+pub fn writes_to_unknown_table(function: u32, functions: &[FunctionDefinition]) -> bool {
+    let scan = |oid| {
+        scan_source(
+            functions
+                .iter()
+                .find(|f| f.oid == oid)
+                .map_or("", |f| &f.source),
+        )
+    };
+    let called = crate::rule_graph::reachable(function, |oid| {
+        let calls = scan(oid).calls;
+        functions
+            .iter()
+            .filter(move |f| calls.iter().any(|call| call.name == f.name))
+            .map(|f| f.oid)
+    });
+    called
+        .into_iter()
+        .any(|oid| scan(oid).has_unresolved_execute)
+}
+
 /// Scans a function body for references to tables and functions.
 #[must_use]
 pub fn scan_source(text: &str) -> SourceReferences {
     let tokens = tokenize(text);
-    let mut references = SourceReferences::default();
+    let mut references = SourceReferences {
+        has_unresolved_execute: has_unresolved_execute(&tokens),
+        ..SourceReferences::default()
+    };
     // For each open parenthesis, whether it contains a query. `extract(year FROM born)` reads no
     // table.
     let mut queries = vec![false];
@@ -206,7 +272,11 @@ pub fn scan_source(text: &str) -> SourceReferences {
         let in_query = queries.last().copied().unwrap_or(false);
         let operation = match token {
             Token::Word(w) => match w.as_str() {
-                "into" if preceded_by("insert") || preceded_by("merge") => {
+                "into"
+                    if ["insert", "merge", "replace", "ignore"]
+                        .into_iter()
+                        .any(preceded_by) =>
+                {
                     Some(TableOperation::Insert)
                 }
                 "update" if !preceded_by("for") && !preceded_by("do") && !preceded_by("key") => {

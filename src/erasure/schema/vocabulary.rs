@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::sync::LazyLock;
 
-use super::schema::{Column, Table, TypeClass};
+use super::{Column, Table, TypeClass};
 use crate::secret_names::{is_secret_name, split_words};
 
 type Terms = LazyLock<HashSet<&'static str>>;
@@ -64,6 +64,7 @@ pub static SHARED_TABLES: Terms = terms!(
 );
 pub static FINANCIAL_TABLES: Terms =
     terms!("invoice payment refund receipt payout transaction ledger");
+static FILE_TABLES: Terms = terms!("file image photo picture avatar blob attachment upload");
 /// Tables that tend to hold serialized data about users.
 static ACTIVITY_TABLES: Terms = terms!("session audit log history job queue outbox inbox token ip");
 
@@ -111,7 +112,7 @@ pub fn is_role(words: &[String]) -> bool {
 
 impl Table {
     /// Returns the words of the name, in the singular.
-    pub(super) fn name_words(&self) -> Vec<String> {
+    pub(crate) fn name_words(&self) -> Vec<String> {
         split_words(&self.bare_name)
             .iter()
             .map(|word| singularize(word))
@@ -119,12 +120,12 @@ impl Table {
     }
 
     /// Returns what one row is: `user` for `auth_users`.
-    pub(super) fn noun(&self) -> String {
+    pub(crate) fn noun(&self) -> String {
         self.name_words().pop().unwrap_or_default()
     }
 
     /// Returns the abbreviation with which every column starts, such as `rev` in `revision`.
-    pub(super) fn column_prefix(&self) -> Option<&str> {
+    pub(crate) fn column_prefix(&self) -> Option<&str> {
         let mut prefixes = self.columns.iter().map(|c| Some(c.name.split_once('_')?.0));
         let first = prefixes.next()??;
         let is_abbreviation = first.len() <= 3 || self.bare_name.starts_with(first);
@@ -133,20 +134,24 @@ impl Table {
     }
 
     /// Returns whether each row appears to be a person, unlike the rows of `team_users`.
-    pub(super) fn holds_people(&self) -> bool {
+    pub(crate) fn holds_people(&self) -> bool {
         let noun = self.noun();
         (PEOPLE_TABLES.contains(noun.as_str()) && self.name_words().len() == 1)
             || ((PEOPLE_TABLES.contains(noun.as_str()) || noun == "member")
                 && self.columns.iter().any(Column::is_profile))
     }
 
-    pub(super) fn records_activity(&self) -> bool {
+    pub(crate) fn holds_files(&self) -> bool {
+        FILE_TABLES.contains(self.noun().as_str())
+    }
+
+    pub(crate) fn records_activity(&self) -> bool {
         contains_term(&self.name_words(), &ACTIVITY_TABLES)
             && self.columns.iter().any(|c| c.class() == TypeClass::Text)
     }
 
     /// Returns the names of the columns that satisfy `predicate`, separated by commas.
-    pub(super) fn list_columns(&self, predicate: impl Fn(&Column) -> bool) -> Option<String> {
+    pub(crate) fn list_columns(&self, predicate: impl Fn(&Column) -> bool) -> Option<String> {
         let columns = self.columns.iter().filter(|column| predicate(column));
         let names: Vec<&str> = columns.map(|column| column.name.as_str()).collect();
         (!names.is_empty()).then(|| names.join(", "))
@@ -161,7 +166,7 @@ impl Column {
 
     /// Returns the words that name what the column refers to, and whether the name marks a key:
     /// `user` for `user_id`, `userid` and `id_user`.
-    pub(super) fn referent(&self) -> (Vec<String>, bool) {
+    pub(crate) fn referent(&self) -> (Vec<String>, bool) {
         let mut words = self.name_words();
         let count = words.len();
         words.retain(|word| !["id", "ids", "uuid", "guid", "fk", "pk"].contains(&word.as_str()));
@@ -180,7 +185,7 @@ impl Column {
     }
 
     /// Returns whether the column appears to hold personal data, in any table.
-    pub(super) fn is_personal(&self) -> bool {
+    pub(crate) fn is_personal(&self) -> bool {
         let words = self.name_words();
         let has = |terms: &Terms| {
             ends_with_term(&words, terms)
@@ -196,26 +201,26 @@ impl Column {
     }
 
     /// Returns whether the column appears to hold personal data, given that its row is about a person.
-    pub(super) fn is_profile(&self) -> bool {
+    pub(crate) fn is_profile(&self) -> bool {
         self.is_personal()
             || (self.class() != TypeClass::Boolean && ends_with_term(&self.name_words(), &PROFILE))
     }
 
-    pub(super) fn is_email(&self) -> bool {
+    pub(crate) fn is_email(&self) -> bool {
         let name = self.name_words().concat();
         self.class() == TypeClass::Text && (name.ends_with("mail") || name.ends_with("mailaddress"))
     }
 
-    pub(super) fn is_secret(&self) -> bool {
+    pub(crate) fn is_secret(&self) -> bool {
         !matches!(self.class(), TypeClass::Boolean | TypeClass::Time) && is_secret_name(&self.name)
     }
 
-    pub(super) fn is_free_text(&self) -> bool {
+    pub(crate) fn is_free_text(&self) -> bool {
         self.class() == TypeClass::Document || self.is_text_named(&FREE_TEXT)
     }
 
     /// Returns whether the column can hold personal data, given that its row is a data subject's.
-    pub(super) fn is_content(&self) -> bool {
+    pub(crate) fn is_content(&self) -> bool {
         self.is_profile()
             || self.is_secret()
             || self.is_free_text()

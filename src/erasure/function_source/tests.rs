@@ -125,3 +125,48 @@ proptest! {
         let _ = scan_source(&text);
     }
 }
+
+#[test]
+fn reports_every_execute_whose_table_is_unresolved() {
+    for (body, is_unresolved) in [
+        (
+            "execute format('insert into history_%s select $1', year)",
+            true,
+        ),
+        (
+            "execute format('insert into \"history_%s\" select $1', year)",
+            true,
+        ),
+        (
+            "execute 'insert into history_' || year || ' values (1)'",
+            true,
+        ),
+        ("execute concat('insert into history_', year)", true),
+        ("execute format('update only %I set a = 1', name)", true),
+        ("execute statement using old", true),
+        (
+            "execute 'insert into history values ($1) on conflict do update set a = 1'",
+            false,
+        ),
+        (
+            "if tg_op = 'UPDATE' then execute format('select 1 from %I for update', name); end if",
+            false,
+        ),
+    ] {
+        let function = |oid, name: &str, source: &str| FunctionDefinition {
+            oid,
+            name: name.into(),
+            source: source.into(),
+            ..FunctionDefinition::default()
+        };
+        let functions = [
+            function(1, "audit", "perform archive(old)"),
+            function(2, "archive", body),
+        ];
+        assert_eq!(
+            writes_to_unknown_table(1, &functions),
+            is_unresolved,
+            "{body}"
+        );
+    }
+}

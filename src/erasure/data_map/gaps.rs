@@ -1,0 +1,161 @@
+//! Lists everything in a database that the rules leave for the data map to account for.
+
+use super::declarations::Declarations;
+use crate::coverage::{follow_remedy, format_key_map};
+use crate::reach::Reach;
+use crate::rule_graph::ForeignKey;
+use crate::schema::Table;
+use crate::schema::links::{LinkSource, Links};
+
+pub struct Gap<'a> {
+    pub table: &'a Table,
+    /// Empty for a whole table.
+    pub columns: &'a [String],
+    pub kind: GapKind<'a>,
+    /// Whether an erasure removes the link by which a later rule would find the data.
+    pub blocks_erasure: bool,
+}
+
+pub enum GapKind<'a> {
+    /// No rule selects the table's rows, or only some of them.
+    Table,
+    /// The column remains in the data subject's anonymized rows.
+    KeptColumn,
+    /// No rule searches a column that is named like the data subject's address.
+    UnsearchedAddress,
+    /// No rule follows a foreign key into or out of the data subject's rows.
+    ForeignKey(ForeignKey<'a>),
+}
+
+pub fn list_gaps<'a>(reach: &Reach<'a>) -> Vec<Gap<'a>> {
+    let links = reach
+        .subject_table()
+        .map(|subject| Links::new(reach.schema, subject))
+        .unwrap_or_default();
+    let names = reach.identifier_names();
+    let mut gaps = Vec::new();
+    for table in &reach.schema.tables {
+        let mut add = |columns, kind, blocks_erasure| {
+            gaps.push(Gap {
+                table,
+                columns,
+                kind,
+                blocks_erasure,
+            });
+        };
+        if !reach.is_covered(table.oid) {
+            let mut guessed = links
+                .outgoing(table.oid)
+                .iter()
+                .filter(|link| link.source == LinkSource::Name);
+            add(
+                &[],
+                GapKind::Table,
+                guessed.any(|link| !reach.keeps_key(link.parent.oid, &link.parent.primary_key)),
+            );
+        }
+        for key in reach.graph.outgoing(table.oid) {
+            if (reach.has_subject_rows(key.child) || reach.has_subject_rows(key.parent))
+                && !reach.follows(key)
+            {
+                add(
+                    key.columns,
+                    GapKind::ForeignKey(*key),
+                    is_link_lost(reach, key),
+                );
+            }
+        }
+        for column in reach.unsearched_addresses(table, &names) {
+            add(
+                std::slice::from_ref(&column.name),
+                GapKind::UnsearchedAddress,
+                false,
+            );
+        }
+        for column in table
+            .columns
+            .iter()
+            .filter(|c| c.can_carry_content() && !reach.is_retained(table.oid))
+        {
+            let rules = reach.rules_keeping(table.oid, column);
+            if !rules.is_empty() {
+                let blocks = rules.iter().any(|rule| !reach.keeps_link(table.oid, rule));
+                add(
+                    std::slice::from_ref(&column.name),
+                    GapKind::KeptColumn,
+                    blocks,
+                );
+            }
+        }
+    }
+    gaps
+}
+
+/// Returns whether an erasure removes the way along a foreign key, from either end.
+fn is_link_lost(reach: &Reach<'_>, key: &ForeignKey<'_>) -> bool {
+    let loses_parent = reach.deletes_from(key.child)
+        || reach.graph.own_rules_of(key.child).any(|(_, rule)| {
+            !reach.keeps_link(key.child, rule)
+                || rule.clear_columns.iter().any(|c| key.columns.contains(c))
+        });
+    // An account is never a part of the row that refers to it.
+    reach.unlinks(key)
+        || !reach.keeps_key(key.parent, key.referenced)
+        || loses_parent && !reach.graph.identifies_subjects(key.parent)
+}
+
+/// Returns the name of the omission for a table, or for some of its columns.
+pub fn omission_name(table: &str, columns: &[String]) -> String {
+    match columns {
+        [] => table.to_owned(),
+        _ => format!("{table}.{}", columns.join(",")),
+    }
+}
+
+impl Gap<'_> {
+    pub fn is_declared(&self, declarations: &Declarations<'_>) -> bool {
+        match self.kind {
+            GapKind::Table => declarations.of_table(self.table).is_some(),
+            _ => self
+                .columns
+                .iter()
+                .all(|column| declarations.of_column(self.table, column).is_some()),
+        }
+    }
+
+    pub fn name(&self, reach: &Reach<'_>) -> String {
+        omission_name(&reach.name(self.table), self.columns)
+    }
+
+    /// Describes the gap and the rule that would close it.
+    pub fn describe(&self, reach: &Reach<'_>) -> String {
+        let (name, table) = (self.name(reach), reach.name(self.table));
+        match &self.kind {
+            GapKind::Table if reach.has_subject_rows(self.table.oid) => {
+                format!(
+                    "the rules for {name} select only some rows, because they set `only`: add a rule for the other rows"
+                )
+            }
+            GapKind::Table => {
+                format!("no rule erases or retains rows of {name}: add a rule for the table")
+            }
+            GapKind::KeptColumn => format!(
+                "{name} remains in the rows that an erasure anonymizes: add it to clearColumns"
+            ),
+            GapKind::UnsearchedAddress => format!(
+                "no rule searches {name}, so a data subject's address remains in the rows of other data subjects: add a rule with `where` on that column"
+            ),
+            GapKind::ForeignKey(key) if reach.has_subject_rows(key.parent) => {
+                format!(
+                    "no rule follows the foreign key {name} to the data subject's rows: {}",
+                    follow_remedy(&reach.graph, key)
+                )
+            }
+            GapKind::ForeignKey(key) => format!(
+                "the data subject's rows refer to {parent} by {name}: if the referenced rows are theirs, add a rule for {parent} with referencedBy: {}",
+                format_key_map(key, &table),
+                parent = key.constraint.parent_name
+            ),
+        }
+    }
+}

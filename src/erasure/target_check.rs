@@ -1,0 +1,201 @@
+//! Checks a target's rules against the target. Workers and `discover --check` both call it.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use crate::connector::Connector;
+use crate::coverage::merge_omissions;
+use crate::guards::TargetVersion;
+use crate::reach::{BoundRules, Reach};
+use crate::schema::Schema;
+use crate::{data_map, guessed_omissions};
+use domicile_api::rights_targets::{Resolution, RulesFile, TableErasure};
+use domicile_requests::model::{Finding, Severity};
+use domicile_requests::workflow_file::{System, Target};
+use domicile_shared::target_error::{FailureReason, TargetError};
+
+/// Workers store the findings in the ledger every minute, so the omissions beyond this number are counted.
+const MAX_UNDECLARED: usize = 5_000;
+
+/// A target, and the parts of its workflow that its findings depend on.
+#[derive(Clone, Copy)]
+pub struct TargetContext<'a> {
+    pub target: &'a Target,
+    /// The workflow's `spec.resolve`, at any target.
+    pub resolution: Option<&'a Resolution>,
+    pub all_targets: &'a [Target],
+}
+
+impl TargetContext<'_> {
+    /// Returns the rules of the other targets on the same store.
+    pub(crate) fn sibling_rules(&self) -> Vec<TableErasure> {
+        let is_sibling = |other: &&Target| match (&self.target.system, &other.system) {
+            (
+                System::PostgreSql { store: Some(a), .. },
+                System::PostgreSql { store: Some(b), .. },
+            ) => a == b && other.name != self.target.name,
+            _ => false,
+        };
+        self.all_targets
+            .iter()
+            .filter(is_sibling)
+            .flat_map(Target::table_rules)
+            .cloned()
+            .collect()
+    }
+
+    pub(crate) fn bind(&self, schema: &Schema, rules: &RulesFile) -> BoundRules {
+        let mut lookup = self.resolution.cloned();
+        if let Some(elsewhere) = lookup.as_mut().filter(|r| r.target != self.target.name) {
+            // A restored copy of the resolving target has the same table of accounts.
+            elsewhere
+                .table
+                .take_if(|table| rules.erase.iter().all(|rule| rule.table != *table));
+        }
+        BoundRules::new(schema, &rules.erase, &rules.retain, lookup.as_ref())
+    }
+}
+
+/// Runs the checks of one target, and keeps its schema between them.
+#[derive(Default)]
+pub struct TargetChecker {
+    cached: Option<CachedSchema>,
+}
+
+struct CachedSchema {
+    schema: Schema,
+    version: Option<TargetVersion>,
+    /// The version misses a rename. A schema is reused for 100 times as long as it took to read.
+    expires_at: Instant,
+}
+
+impl TargetChecker {
+    /// Returns all findings, most severe first. `version` must have been read just before.
+    pub async fn check(
+        &mut self,
+        connector: &dyn Connector,
+        context: TargetContext<'_>,
+        version: Option<&TargetVersion>,
+    ) -> Result<Vec<Finding>, TargetError> {
+        let mut findings = connector.check().await?;
+        // A lookup without data subjects checks the table, its columns and the privileges.
+        if let Some(resolution) = context
+            .resolution
+            .filter(|r| r.target == context.target.name)
+            && let Err(error) = connector.resolve(resolution, &[]).await
+            && !is_transient(error.reason)
+        {
+            let detail = format!("spec.resolve cannot be applied: {}", error.detail);
+            findings.push(Finding::new(Severity::Blocking, detail));
+        }
+        if let Some(rules) = context.target.system.sql_rules() {
+            match self.read_schema(connector, version).await {
+                Ok(schema) => check_schema(schema, context, &rules, &mut findings),
+                Err(error)
+                    if rules.data_map.is_none() && error.reason == FailureReason::Timeout =>
+                {
+                    let detail = format!(
+                        "the coverage scan skipped the tables without a rule: {}",
+                        error.detail
+                    );
+                    findings.push(Finding {
+                        suspected: true,
+                        ..Finding::new(Severity::Advice, detail)
+                    });
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        findings.sort_by_key(|finding| finding.severity);
+        Ok(findings)
+    }
+
+    async fn read_schema(
+        &mut self,
+        connector: &dyn Connector,
+        version: Option<&TargetVersion>,
+    ) -> Result<&Schema, TargetError> {
+        let started_at = Instant::now();
+        let cached = match self.cached.take() {
+            Some(cached)
+                if cached.version.as_ref() == version && started_at < cached.expires_at =>
+            {
+                cached
+            }
+            _ => CachedSchema {
+                schema: connector.read_schema().await?,
+                version: version.cloned(),
+                expires_at: started_at + started_at.elapsed() * 100,
+            },
+        };
+        Ok(&self.cached.insert(cached).schema)
+    }
+}
+
+fn check_schema(
+    schema: &Schema,
+    context: TargetContext<'_>,
+    rules: &RulesFile,
+    findings: &mut Vec<Finding>,
+) {
+    let bound = context.bind(schema, rules);
+    let reach = Reach::new(schema, &bound);
+    match &rules.data_map {
+        Some(entries) => {
+            merge_omissions(findings, guessed_omissions::check_triggers(&reach));
+            data_map::apply(&reach, entries, findings);
+        }
+        None => guessed_omissions::apply(&reach, findings),
+    }
+
+    // Targets are erased in any order, so another one cannot cover rows whose link this one removes.
+    let siblings = BoundRules::new(schema, &context.sibling_rules(), &[], None);
+    let siblings = Reach::new(schema, &siblings);
+    let covered = schema
+        .tables
+        .iter()
+        .filter(|table| siblings.is_covered(table.oid));
+    let covered = BTreeSet::from_iter(covered.map(|table| reach.name(table)));
+    findings.retain(|f| f.blocks_erasure || f.declared.is_some() || !covered.contains(f.name()));
+
+    if rules.data_map.is_some() {
+        summarize_excess(findings);
+    }
+}
+
+fn summarize_excess(findings: &mut Vec<Finding>) {
+    let (mut count, mut blocks_erasure) = (0, false);
+    findings.retain(|finding| {
+        let is_undeclared = finding.severity == Severity::Omission && finding.declared.is_none();
+        count += usize::from(is_undeclared);
+        blocks_erasure |= count > MAX_UNDECLARED && finding.blocks_erasure;
+        !is_undeclared || count <= MAX_UNDECLARED
+    });
+    if count > MAX_UNDECLARED {
+        let detail = format!(
+            "{} more omissions are not listed: complete the data map with `kubectl domicile discover --update`",
+            count - MAX_UNDECLARED
+        );
+        findings.push(Finding {
+            blocks_erasure,
+            ..Finding::new(Severity::Omission, detail)
+        });
+    }
+}
+
+/// Returns whether a failure may resolve without intervention.
+#[must_use]
+pub fn is_transient(reason: FailureReason) -> bool {
+    match reason {
+        FailureReason::Unreachable
+        | FailureReason::Timeout
+        | FailureReason::Locked
+        | FailureReason::StillThere
+        | FailureReason::Protocol => true,
+        FailureReason::Credentials
+        | FailureReason::Missing
+        | FailureReason::Identifier
+        | FailureReason::LegalHold
+        | FailureReason::Refused => false,
+    }
+}

@@ -1,0 +1,223 @@
+//! Tests the omissions of SQL targets with and without a data map.
+
+use domicile::connectors::target_check::TargetContext;
+use serde_json::json;
+
+use super::sql_fixture::{SqlFixture, summarize};
+use super::suite::{assert_absent, erase_ok, export_ok, identifiers};
+
+const SHOP: &str = "CREATE TABLE lookup_plan (id int PRIMARY KEY, label text);
+    CREATE TABLE users (id int PRIMARY KEY, email varchar(99), linkedin text, latitude float, logins int, plan_id int REFERENCES lookup_plan (id));
+    CREATE TABLE cart (id int PRIMARY KEY, user_id int NOT NULL REFERENCES users (id), label text);
+    CREATE TABLE cart_item (id int PRIMARY KEY, cart_id int REFERENCES cart (id) ON DELETE CASCADE, label text);
+    CREATE TABLE review (id int PRIMARY KEY, user_id int REFERENCES users (id), body text, written date);
+    CREATE TABLE invoice (id int PRIMARY KEY, user_id int REFERENCES users (id), street text);
+    CREATE TABLE versions (id int PRIMARY KEY, item_id int, item_type varchar(9));
+    CREATE TABLE zz9 (a text)";
+const SHOP_RULES: &str = "erase:
+- {table: users, where: {id: userId}, clearColumns: [email]}
+- {table: users, where: {id: userId}, clearColumns: [latitude]}
+- {table: cart, follow: {user_id: users}}
+- {table: review, follow: {user_id: users}, clearColumns: [user_id, body]}
+- {table: versions, follow: {item_id: users}, only: {item_type: User}}
+retain: [{table: invoice, where: {user_id: userId}, basis: tax law}]
+";
+const SHOP_MAP: &str = "dataMap:
+- {table: 'lookup_*', subjectData: None}
+- {table: users, columns: [plan_id, added_later], subjectData: None}
+- {table: users, columns: [linkedin], subjectData: Retained, because: fraud}
+- {table: review, columns: [written], subjectData: None}
+- {table: review, subjectData: None}
+- {table: versions, subjectData: None}
+- {table: zz9, subjectData: Possible}";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn whatever_the_map_does_not_declare_is_an_omission() {
+    for fixture in SqlFixture::both(SHOP).await {
+        // Only the review loses its link to the data subject.
+        assert_eq!(
+            fixture.findings(&format!("{SHOP_RULES}dataMap: []")).await,
+            "lookup_plan review.written! users.linkedin users.plan_id versions zz9"
+        );
+        let rules = format!("{SHOP_RULES}{SHOP_MAP}");
+        assert_eq!(
+            fixture.findings(&rules).await,
+            "lookup_*=NobodyInIt users.linkedin=KeptKnowingly zz9=PossibleData"
+        );
+
+        // An entry for a whole table hides neither a new column in kept rows nor a new foreign key.
+        let migration = "ALTER TABLE users ADD added_later text; ALTER TABLE cart ADD note text; ALTER TABLE review ADD title text;
+            CREATE TABLE lookup_tag (id int PRIMARY KEY, cart_id int REFERENCES cart (id) ON DELETE SET NULL);
+            CREATE TABLE cart_log (cart_id int); CREATE TABLE visit (user_id int)";
+        fixture.execute(migration).await;
+        assert_eq!(
+            fixture.findings(&rules).await,
+            "cart_log! lookup_*=NobodyInIt lookup_tag.cart_id! review.title! users.linkedin=KeptKnowingly visit zz9=PossibleData"
+        );
+
+        // The map cannot accept a rule that erases too much.
+        let unfiltered = rules.replace(", only: {item_type: User}", "")
+            + "\n- {table: versions, columns: [item_id], subjectData: Possible}";
+        assert!(
+            fixture
+                .findings(&unfiltered)
+                .await
+                .contains(" versions.item_id ")
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn guesses_addresses_files_and_copies_without_a_map() {
+    let schema = "CREATE TABLE avatar_image (id int PRIMARY KEY, bytes text);
+        CREATE TABLE country (id int PRIMARY KEY, name text);
+        CREATE TABLE users (id int PRIMARY KEY, email varchar(99) UNIQUE, avatar_id int REFERENCES avatar_image (id), country_id int REFERENCES country (id));
+        CREATE TABLE document_data (id int PRIMARY KEY, data text);
+        CREATE TABLE document (id int PRIMARY KEY, user_id int NOT NULL REFERENCES users (id), email text, data_id int UNIQUE REFERENCES document_data (id));
+        CREATE TABLE signer (id int PRIMARY KEY, document_id int NOT NULL REFERENCES document (id), email text);
+        CREATE TABLE page (id int PRIMARY KEY, document_id int NOT NULL REFERENCES document (id), number int);
+        CREATE TABLE backup1 (id int, document_id int, number int);
+        CREATE TABLE invitation (id int PRIMARY KEY, email text);
+        CREATE TABLE leads (last_name text); CREATE TABLE posts (author_id int)";
+    let rules = "resolve: {target: shop, table: users, where: {email: email}, yields: {userId: id}}
+erase:
+- {table: users, where: {id: userId}}
+- {table: document, follow: {user_id: users}}
+- {table: signer, follow: {document_id: document}}
+- {table: page, follow: {document_id: document}}";
+    for fixture in SqlFixture::both(schema).await {
+        assert_eq!(
+            fixture.findings(rules).await,
+            "avatar_image! backup1 document_data! invitation leads? posts? signer.email"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reports_the_table_that_a_mysql_trigger_fills() {
+    let schema = "CREATE TABLE users (id int PRIMARY KEY, nick text); CREATE TABLE `Old Rows` (what text);
+        CREATE TRIGGER keep AFTER DELETE ON users FOR EACH ROW INSERT IGNORE INTO `Old Rows` VALUES (OLD.nick)";
+    let (fixture, rules) = (
+        SqlFixture::mariadb(schema).await,
+        "erase: [{table: users, where: {id: userId}}]",
+    );
+    assert_eq!(
+        fixture.findings(rules).await,
+        "tables filled by trigger keep of users"
+    );
+    fixture.execute("GRANT TRIGGER ON shop.* TO worker").await;
+    assert_eq!(fixture.findings(rules).await, "Old Rows");
+}
+
+#[tokio::test]
+async fn postgres_key_that_is_not_enforced_cascades_to_nothing() {
+    let schema = "CREATE TABLE users (id int PRIMARY KEY); CREATE TABLE note (owner int CONSTRAINT k REFERENCES users ON DELETE CASCADE)";
+    let (fixture, rules) = (
+        SqlFixture::postgresql(schema).await,
+        "erase: [{table: users, where: {id: userId}}]",
+    );
+    assert_eq!(fixture.findings(rules).await, "");
+    let has_not_enforced = fixture
+        .query_value("SELECT current_setting('server_version_num')::int >= 180000")
+        .await
+        == "t";
+    let sql = if has_not_enforced {
+        "ALTER TABLE note ALTER CONSTRAINT k NOT ENFORCED"
+    } else {
+        "ALTER TABLE users DISABLE TRIGGER ALL"
+    };
+    fixture.execute(sql).await;
+    assert_eq!(fixture.findings(rules).await, "note!");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn second_finding_for_a_table_still_blocks_erasures() {
+    let schema = "CREATE TABLE users (id int PRIMARY KEY, nick text); CREATE TABLE zone (id int PRIMARY KEY, user_id int REFERENCES users (id));
+        CREATE TABLE note (a int REFERENCES users (id), b int REFERENCES zone (id) ON DELETE SET NULL)";
+    let rules = "erase: [{table: users, where: {id: userId}, clearColumns: [nick]}, {table: zone, follow: {user_id: users}}]";
+    for fixture in SqlFixture::both(schema).await {
+        assert_eq!(fixture.findings(rules).await, "note!");
+    }
+}
+
+#[tokio::test]
+async fn targets_on_one_store_do_not_report_each_others_tables() {
+    let fixture = SqlFixture::postgresql("CREATE TABLE users (email text); CREATE TABLE leads (email text); CREATE TABLE rest (email text)").await;
+    for map in ["", "dataMap: []"] {
+        let mut targets = ["users", "leads"].map(|table| {
+            fixture
+                .target(&format!(
+                    "erase: [{{table: {table}, where: {{email: email}}}}]\n{map}"
+                ))
+                .0
+        });
+        targets[1].name = "marketing".into();
+        let context = TargetContext {
+            target: &targets[0],
+            resolution: None,
+            all_targets: &targets,
+        };
+        assert_eq!(summarize(&fixture.check(context).await), "rest");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: creates 1,000 tables"]
+async fn large_schemas_are_checked_exported_and_erased() {
+    for fixture in SqlFixture::both(
+        "CREATE TABLE users (id int PRIMARY KEY); INSERT INTO users VALUES (1), (2)",
+    )
+    .await
+    {
+        if let SqlFixture::PostgreSql(_) = fixture {
+            fixture
+                .execute("ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO PUBLIC")
+                .await;
+        }
+        let (mut rules, mut statements) = (
+            vec![json!({"table": "users", "where": {"id": "userId"}})],
+            Vec::new(),
+        );
+        for n in 0..1023 {
+            let (table, parent) = (
+                format!("t{n}"),
+                if n % 2 == 0 {
+                    "users".into()
+                } else {
+                    format!("t{}", n - 1)
+                },
+            );
+            statements.push(format!(
+                "CREATE TABLE {table} (id int PRIMARY KEY, parent int REFERENCES {parent} (id), editor int REFERENCES users (id), note text);
+                 INSERT INTO {table} VALUES (1, 1, 2, 'a'), (2, 2, 1, 'b')"
+            ));
+            rules.push(json!({"table": table, "follow": {"parent": parent}}));
+            rules.push(
+                json!({"table": table, "follow": {"editor": "users"}, "clearColumns": ["editor"]}),
+            );
+        }
+        for chunk in statements.chunks(50) {
+            fixture.execute(&chunk.join(";")).await;
+        }
+        let rules = json!({"erase": rules, "dataMap": []}).to_string();
+        let at = std::time::Instant::now();
+        assert_eq!(fixture.findings(&rules).await, "");
+        eprintln!("TIME check {:?}", at.elapsed());
+        let (connector, subjects) = (
+            fixture.connector(&fixture.target(&rules).0),
+            [identifiers(&[("userId", "1")])],
+        );
+        assert!(export_ok(&*connector, &subjects[0]).await.1.len() >= 1024);
+        eprintln!("TIME export {:?}", at.elapsed());
+        let evidence = erase_ok(&*connector, &subjects).await;
+        eprintln!("TIME erase {:?}", at.elapsed());
+        assert_absent(&*connector, &subjects, &evidence).await;
+        eprintln!("TIME probe {:?}", at.elapsed());
+        assert_eq!(
+            fixture
+                .query_value("SELECT concat(count(*), min(note), count(editor)) FROM t1021")
+                .await,
+            "1b0"
+        );
+    }
+}
