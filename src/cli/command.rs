@@ -36,6 +36,8 @@ pub enum Command<DeskServerArgs: clap::Args = desk::NoDeskServer> {
     Discover(Box<discover::DiscoverCommand>),
     /// Summarize privacy requests by state, target and deadline, or show the evidence for one request. Prints no data subject identifiers.
     Requests(requests::RequestsCommand),
+    /// Search the content of SQL targets for erased data subjects, and for identifiers that the rules miss.
+    Scan(super::scan::ScanCommand),
     /// Show whether a data subject has opted out or was erased.
     Lookup(subject_lookup::LookupCommand),
     /// Place, list, review and release legal holds, which suspend the erasure of a data subject.
@@ -101,6 +103,7 @@ impl<DeskServerArgs: clap::Args> Command<DeskServerArgs> {
             Self::Explain(command) => Box::pin(command.execute()).await?,
             Self::Discover(command) => return Box::pin(command.execute()).await,
             Self::Requests(command) => Box::pin(command.execute()).await?,
+            Self::Scan(command) => return Box::pin(command.execute()).await,
             Self::Lookup(command) => Box::pin(command.execute()).await?,
             Self::Holds(command) => Box::pin(command.execute()).await?,
             Self::File(command) => return Box::pin(command.execute()).await,

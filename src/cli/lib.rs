@@ -56,6 +56,7 @@ pub mod psql;
 pub mod report;
 pub mod requests;
 pub mod rotate_ca;
+mod scan;
 pub mod shared_secret;
 pub mod slow;
 pub mod sql_redaction;

@@ -38,7 +38,7 @@ pub use domicile_erasure::connector::merge_results;
 pub use domicile_erasure::{
     Connector, ConnectorLimits, ExportWriter, Presence, Residue, Subject, SubjectResults,
 };
-pub use domicile_erasure::{guards, row_keys, target_check};
+pub use domicile_erasure::{content_scan, guards, row_keys, target_check};
 pub use domicile_shared::target_error::{FailureReason, TargetError};
 
 use std::path::Path;

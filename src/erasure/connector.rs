@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
+use crate::content_scan::reader::ContentReader;
 use crate::export::{ExportWriter, TableColumns};
 use crate::guards::{ErasureGuards, TargetVersion};
 use crate::schema::Schema;
@@ -139,6 +140,17 @@ pub trait Connector: Send + Sync {
     fn read_schema(&self) -> BoxFuture<'_, Result<Schema, TargetError>> {
         match self.inner() {
             Some(inner) => inner.read_schema(),
+            None => unsupported("this type of target has no tables"),
+        }
+    }
+
+    /// Connects to a SQL target to read all of its rows. `role` is the read-only login at a store.
+    fn open_reader<'a>(
+        &'a self,
+        role: &'a str,
+    ) -> BoxFuture<'a, Result<Box<dyn ContentReader>, TargetError>> {
+        match self.inner() {
+            Some(inner) => inner.open_reader(role),
             None => unsupported("this type of target has no tables"),
         }
     }

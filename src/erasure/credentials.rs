@@ -91,3 +91,12 @@ fn read_error(dir: &Path, file: &str, error: &std::io::Error) -> TargetError {
         ),
     )
 }
+
+/// Returns the name of the file with the URL for the content scan.
+pub(crate) fn scan_url_file(dir: &Path) -> &'static str {
+    if dir.join(files::SCAN_URL).exists() {
+        files::SCAN_URL
+    } else {
+        files::URL
+    }
+}

@@ -22,6 +22,7 @@
 //! - `data_map`, `guessed_omissions`: the omissions with and without a data map
 //! - `function_source`: guesses which tables a trigger reads and writes
 //! - [`target_check`]: all checks of a target
+//! - [`content_scan`]: searches the rows of a SQL database for identifiers
 //! - [`inspection`]: connectors for a user's own login
 //! - [`discovery`]: drafts rules and a data map
 //! - [`secret_names`]: recognizes names that suggest a secret
@@ -45,6 +46,7 @@ pub mod bisection;
 pub mod cascade_export;
 pub mod cascading_deletes;
 pub mod connector;
+pub mod content_scan;
 pub mod coverage;
 pub mod credentials;
 pub mod discovery;

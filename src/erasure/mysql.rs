@@ -11,6 +11,7 @@
 //! - `opt_out`: writes and verifies opt-outs
 //! - `resolution`: looks up a data subject's accounts
 //! - `retention`: counts the rows that `retain` rules keep
+//! - `content_reader`: reads whole tables in ranges
 //! - `checks`: tests the rules against the live server
 //! - [`catalog`]: parses the table definitions
 //! - `schema`: reads the definitions of all tables
@@ -34,6 +35,7 @@ mod checks;
 mod cleared_column;
 mod columns;
 mod connection;
+mod content_reader;
 mod erase;
 mod error;
 mod export;
@@ -70,6 +72,7 @@ use crate::bisection::{BatchItem, ConnectorError, PendingResults, validate_subje
 use crate::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
 };
+use crate::content_scan::reader::ContentReader;
 use crate::credentials::CredentialsVersion;
 use crate::export::{ExportWriter, TableColumns};
 use crate::guards::{ErasureGuards, TargetVersion};
@@ -303,6 +306,13 @@ impl Connector for MySqlConnector {
 
     fn read_schema(&self) -> BoxFuture<'_, Result<Schema, TargetError>> {
         self.read_all_tables().boxed()
+    }
+
+    fn open_reader<'a>(
+        &'a self,
+        _role: &'a str,
+    ) -> BoxFuture<'a, Result<Box<dyn ContentReader>, TargetError>> {
+        self.connect_reader().boxed()
     }
 
     fn read_version(&self) -> BoxFuture<'_, Result<Option<TargetVersion>, TargetError>> {

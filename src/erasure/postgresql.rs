@@ -16,6 +16,8 @@
 //! - `replayable_rules`: selects the rules that a restore can safely run again
 //! - `coverage_scan`: checks periodically for personal data that the rules miss
 //! - `discovery`: reads all table definitions, to draft rules and to check them for drift
+//! - `content_reader`: reads whole tables in ranges
+//! - `login`: opens a connection with the current credentials
 //! - `finding_kinds`: the kinds of scan findings that can explain a failed erasure
 //! - `missing_indexes`: reports large tables that an erasure would scan in full
 //! - [`catalog`], `keys`: read table definitions, and primary and foreign keys
@@ -39,6 +41,7 @@ mod clear_columns;
 mod column_types;
 mod comparison;
 mod connection;
+mod content_reader;
 mod coverage_scan;
 mod discovery;
 mod dry_run;
@@ -49,6 +52,7 @@ mod export;
 mod finding_kinds;
 mod guards;
 mod keys;
+mod login;
 mod missing_indexes;
 mod opt_out;
 mod parameters;
@@ -65,7 +69,7 @@ mod table_joins;
 mod tenants;
 mod wal_functions;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -76,7 +80,6 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, join};
 use tokio::sync::Mutex;
 use tokio_postgres::Row;
-use tokio_postgres::config::SslMode;
 use tokio_postgres::types::{FromSqlOwned, Type};
 
 use self::catalog::{Catalog, split_tables};
@@ -89,22 +92,21 @@ use crate::bisection::{BatchItem, PendingResults, finalize_results, validate_sub
 use crate::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
 };
-use crate::credentials::{CredentialsVersion, read_secret, read_target_ca};
+use crate::content_scan::reader::ContentReader;
+use crate::credentials::CredentialsVersion;
 use crate::export::{ExportWriter, TableColumns};
 use crate::grantor::Grantor;
 use crate::guards::{ErasureGuards, TargetVersion};
 use crate::opt_out::{SqlOptOuts, apply_opt_outs, check_opt_outs};
-use crate::rds_iam::{RdsLogin, UrlLogin};
 use crate::schema::Schema;
 use crate::tenants::{ExpandedRules, TenantSchemas};
-use domicile_api::authentication::AwsIam;
 use domicile_api::rights_targets::{
-    IdentifierRequirements, OptOutPurpose, TableErasure, TargetLogin, files,
+    IdentifierRequirements, OptOutPurpose, TableErasure, TargetLogin,
 };
 use domicile_requests::evidence::Evidence;
 use domicile_requests::model::{Finding, Identifiers};
 use domicile_requests::workflow_file::{Resolution, System, Target};
-use domicile_shared::postgres::{ConnectError, LoginTokens, PgConnector, Session, StoreDatabase};
+use domicile_shared::postgres::{PgConnector, StoreDatabase};
 use domicile_shared::target_error::TargetError;
 
 /// The connector for one PostgreSQL database.
@@ -331,97 +333,6 @@ impl PostgreSqlConnector {
             | ConnectionSource::Socket(_)
             | ConnectionSource::Inspection(_) => None,
         }
-    }
-
-    async fn connect(&self, application_name: &str) -> Result<TargetConnection, TargetError> {
-        // Read the credentials on every connect, because certificates and passwords are rotated at
-        // run time.
-        let credentials = self.read_credentials_version();
-        let address = match &self.source {
-            ConnectionSource::Store {
-                database,
-                role,
-                tls_dir,
-                target_tls_dir,
-            } => {
-                let target_tls_dir = Some(target_tls_dir)
-                    .filter(|target_tls_dir| target_tls_dir.join("tls.crt").exists());
-                PgConnector::for_store(
-                    database,
-                    role,
-                    target_tls_dir.unwrap_or(tls_dir),
-                    application_name,
-                )
-            }
-            ConnectionSource::Url { dir, login } => {
-                let (url, ca) = (read_secret(dir, files::URL)?, read_target_ca(dir, login)?);
-                match PgConnector::from_url(&url, ca.as_deref(), application_name) {
-                    Ok(address)
-                        if login.ca && address.config().get_ssl_mode() == SslMode::Disable =>
-                    {
-                        let message = "the target sets caFrom, but its URL turns off TLS; remove either caFrom or sslmode=disable";
-                        Err(ConnectError::Setup(message.into()))
-                    }
-                    result => result,
-                }
-            }
-            ConnectionSource::Socket(socket) => Ok(PgConnector::from_socket(
-                &socket.dir,
-                socket.port,
-                &socket.database,
-                &socket.role,
-                application_name,
-            )),
-            ConnectionSource::Inspection(address) => {
-                let result = address.connect_primary(self.limits.connect).await;
-                let session = result.map_err(|e| error::from_connect_error(&e))?;
-                return Ok(TargetConnection::new(session, credentials, false));
-            }
-        };
-        let address = address.map_err(|e| error::from_connect_error(&e))?;
-        let session = if let ConnectionSource::Url { dir, login } = &self.source
-            && let Some(iam) = &login.aws_iam
-        {
-            self.connect_with_iam(address, dir, iam).await?
-        } else {
-            let result = address.connect_primary(self.limits.connect).await;
-            result.map_err(|e| error::from_connect_error(&e))?
-        };
-        // A generic plan of the catalog queries assumes a few tables, and is ten times slower for
-        // hundreds of tenants.
-        let use_prepared =
-            !matches!(self.source, ConnectionSource::Url { .. }) && !self.has_patterns();
-        Ok(TargetConnection::new(session, credentials, use_prepared))
-    }
-
-    /// Connects with a new IAM token for each host.
-    async fn connect_with_iam(
-        &self,
-        address: PgConnector,
-        dir: &Path,
-        iam: &AwsIam,
-    ) -> Result<Session, TargetError> {
-        let config = address.config();
-        let url = UrlLogin {
-            user: config.get_user().unwrap_or_default(),
-            has_password: config.get_password().is_some_and(|p| !p.is_empty()),
-            verifies_host_name: config.get_ssl_mode() == SslMode::Require,
-        };
-        let login = RdsLogin::new(dir, iam, url)?;
-        let mut by_endpoint = BTreeMap::new();
-        for endpoint in address.endpoints() {
-            let token = login.create_token(&endpoint).await?;
-            by_endpoint.insert(endpoint, token);
-        }
-        let address = address.with_tokens(LoginTokens {
-            by_endpoint,
-            remedy: login.describe_remedy("has the role rds_iam"),
-        });
-        let result = address.connect_primary(self.limits.connect).await;
-        if let Err(ConnectError::Credentials(_)) = result {
-            login.discard_credentials();
-        }
-        result.map_err(|e| error::from_connect_error(&e))
     }
 
     /// Takes the connection out of the cache `slot`, or opens a new one, and returns it with
@@ -667,6 +578,13 @@ impl Connector for PostgreSqlConnector {
 
     fn read_schema(&self) -> BoxFuture<'_, Result<Schema, TargetError>> {
         self.read_all_tables().boxed()
+    }
+
+    fn open_reader<'a>(
+        &'a self,
+        role: &'a str,
+    ) -> BoxFuture<'a, Result<Box<dyn ContentReader>, TargetError>> {
+        self.connect_reader(role).boxed()
     }
 
     fn read_version(&self) -> BoxFuture<'_, Result<Option<TargetVersion>, TargetError>> {

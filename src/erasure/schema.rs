@@ -102,7 +102,7 @@ impl Table {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub struct Column {
     pub name: String,
     /// The name of the type, or of the base type for a domain. MySQL's types have the name of their
@@ -134,6 +134,45 @@ pub enum TypeClass {
 }
 
 impl Column {
+    pub(crate) fn text(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            type_name: "text".to_owned(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether the values are text or JSON, or arrays or records that may contain those.
+    pub(crate) fn holds_text(&self) -> bool {
+        const OTHER_TYPES: [&str; 17] = [
+            "bit",
+            "bool",
+            "bytea",
+            "enum",
+            "float",
+            "geography",
+            "geometry",
+            "halfvec",
+            "int",
+            "interval",
+            "money",
+            "numeric",
+            "point",
+            "time",
+            "timetz",
+            "vector",
+            "year",
+        ];
+        let element = self
+            .type_name
+            .trim_start_matches('_')
+            .trim_end_matches(['2', '4', '8']);
+        matches!(
+            self.class(),
+            TypeClass::Text | TypeClass::Document | TypeClass::Other
+        ) && !OTHER_TYPES.contains(&element)
+    }
+
     pub fn class(&self) -> TypeClass {
         match self.type_name.as_str() {
             "int2" | "int4" | "int8" | "numeric" => TypeClass::Number,

@@ -12,6 +12,7 @@
 //! - `accounts`: selects among the accounts that identity resolution found
 //! - `casework`: the assignee, notes and corrected values of a request
 //! - `manual_tasks`: lists and completes the tasks of systems without an API
+//! - `scans`: start content scans and read their results
 //! - `lookups`, `opt_ins`: read and update the suppression list
 //! - `legal_holds`: places, lists and releases legal holds
 //! - `refuse`, `exceptions`: deny a request in whole or in part
@@ -37,6 +38,7 @@ mod openapi;
 mod opt_ins;
 pub mod read;
 mod refuse;
+pub mod scans;
 mod staff;
 mod submit;
 mod targets;
@@ -307,6 +309,8 @@ fn api_routes() -> OpenApiRouter<SharedGateway> {
         .routes(routes!(manual_tasks::upload))
         .routes(routes!(lookups::look_up))
         .routes(routes!(opt_ins::record))
+        .routes(routes!(scans::list))
+        .routes(routes!(scans::start))
         .routes(routes!(exceptions::record))
         .routes(routes!(legal_holds::place, legal_holds::list))
         .routes(routes!(legal_holds::get_hold))

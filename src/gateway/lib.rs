@@ -348,6 +348,10 @@ async fn run_maintenance_loop(
                     info!("connected to the ledger");
                 }
                 gateway.metrics.update_backlog(&counts);
+                gateway.metrics.update_scans(
+                    &counts.scans,
+                    &gateway.settings.workflow().scanned_targets(),
+                );
                 counts_tx.send_replace(Some(Arc::new(counts)));
                 // Jitter keeps gateways that started together from querying at the same time.
                 let jitter = rand::rng().random_range(0.8..1.2);

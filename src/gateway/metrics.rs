@@ -22,6 +22,7 @@ use super::api_types::{RequestCounts, RuleFindingSummary, TargetCounts};
 use super::problem::ProblemKind;
 use super::validate::wire_name;
 use domicile_api::rights_workflow::Regime;
+use domicile_requests::content_scan::{ScanState, ScanStatus};
 use domicile_requests::model::{Channel, Submission};
 
 /// The `outcome` label of a submission.
@@ -126,6 +127,8 @@ pub struct Metrics {
     failing_steps: PerTargetGauge,
     retired_steps: PerTargetGauge,
     findings: PerTargetGauge,
+    erased_subject_rows: PerTargetGauge,
+    incomplete_scans: PerTargetGauge,
     /// Requests that cannot finish because a target has data that its erasure rules do not cover.
     held_requests: Gauge,
     overdue: Gauge,
@@ -164,6 +167,8 @@ impl Default for Metrics {
             failing_steps: PerTargetGauge::default(),
             retired_steps: PerTargetGauge::default(),
             findings: PerTargetGauge::default(),
+            erased_subject_rows: PerTargetGauge::default(),
+            incomplete_scans: PerTargetGauge::default(),
             held_requests: Gauge::default(),
             overdue: Gauge::default(),
             deadline_slack: Gauge::default(),
@@ -220,6 +225,16 @@ impl Default for Metrics {
             "rule_findings",
             "Number of problems that prevent requests from completing (unaccepted omissions and rule errors), by target",
             metrics.findings.family.clone(),
+        );
+        registry.register(
+            "scan_erased_subject_rows",
+            "Number of rows in which the last content scan found erased data subjects, by target",
+            metrics.erased_subject_rows.family.clone(),
+        );
+        registry.register(
+            "scan_incomplete",
+            "Whether the content scan has failed, waits for a worker, or was partial, by target",
+            metrics.incomplete_scans.family.clone(),
         );
         registry.register(
             "held_requests",
@@ -378,6 +393,25 @@ impl Metrics {
         let slack = nearest.map(|at| at.duration_since(counts.at).as_secs_f64());
         self.deadline_slack.set(slack.unwrap_or(f64::INFINITY));
         self.ledger_reachable.set(1);
+    }
+
+    /// `enabled` names the targets that have a content scan. Findings outlast the setting.
+    pub fn update_scans(&self, scans: &[ScanStatus], enabled: &[String]) {
+        self.erased_subject_rows.set_all(
+            scans
+                .iter()
+                .map(|scan| (&scan.target, scan.open_tasks().map(|f| f.rows).sum())),
+        );
+        let is_incomplete = |scan: &ScanStatus| {
+            matches!(scan.state, ScanState::Pending | ScanState::Failed)
+                || scan.last.is_some() && scan.shortfall().is_some()
+        };
+        self.incomplete_scans.set_all(scans.iter().map(|scan| {
+            (
+                &scan.target,
+                u64::from(enabled.contains(&scan.target) && is_incomplete(scan)),
+            )
+        }));
     }
 
     pub fn mark_ledger_unreachable(&self) {

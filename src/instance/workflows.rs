@@ -40,7 +40,7 @@ use tracing::{info, warn};
 use super::journal_schema::{additional, adoption};
 use super::postgres::session::{LocalConnection, PostgresSocket, execute, redact_error};
 use domicile_api::PrivacyDataStore;
-use domicile_api::names::rights::{GROUP_ROLE, database};
+use domicile_api::names::rights::{GROUP_ROLE, database, scanner};
 use domicile_api::privacy_data_store::{
     Durability, LastFailover, RightsAccess, RightsTrouble, failover_reasons,
 };
@@ -79,6 +79,13 @@ pub struct DesiredAccess {
 }
 
 impl DesiredAccess {
+    fn scanners(&self) -> impl Iterator<Item = String> {
+        self.workflows
+            .iter()
+            .filter(|w| w.content_scan)
+            .map(|w| scanner(&w.workflow))
+    }
+
     /// Reads the desired access from the store's status.
     #[must_use]
     pub fn from_store(store: &PrivacyDataStore) -> Self {
@@ -297,6 +304,13 @@ async fn reconcile(
                 .with_context(|| format!("failed to set up the roles of workflow {name}"))?;
         }
     }
+    for workflow in desired.workflows.iter().filter(|w| w.content_scan) {
+        execute(
+            &connection.client,
+            &roles::ensure_scanner_sql(&workflow.workflow),
+        )
+        .await?;
+    }
     let members = disable_unused_roles(&connection.client, &desired).await?;
     let candidates = additional::list_candidates(&connection.client).await?;
     drop(connection);
@@ -324,6 +338,16 @@ async fn reconcile(
     let granted = grants::reconcile(&mut connection.client, &desired, &members).await;
     let granted = granted.context("failed to grant privileges on the application's tables")?;
     (report.problems, report.security_findings) = (granted.problems, granted.security_findings);
+    for unused in members.iter().filter(|name| {
+        name.ends_with("-scanner") && desired.scanners().all(|other| other != **name)
+    }) {
+        // If a user has granted it something else, the role stays, without a login.
+        let _ = execute(
+            &connection.client,
+            &format!("DROP ROLE {}", escape_identifier(unused)),
+        )
+        .await;
+    }
     drop(connection);
     reconcile_additional_journals(&desired, &socket, candidates, &mut report).await;
     Ok(report)
@@ -405,6 +429,7 @@ async fn disable_unused_roles(
         .workflows
         .iter()
         .flat_map(|w| roles::login_roles(&w.workflow))
+        .chain(desired.scanners())
         .collect();
     let mut members = BTreeSet::new();
     for row in rows {

@@ -10,6 +10,7 @@ use super::Ledger;
 use super::error::LedgerError;
 use super::json::{decode_error, decode_json};
 use super::pool::Query;
+use domicile_requests::content_scan::ScanStatus;
 use domicile_requests::model::{Acceptance, Finding, PrivacyRequestKind, RequestState};
 use domicile_requests::operations::Operation;
 use domicile_requests::view::FailureSummary;
@@ -150,6 +151,8 @@ pub struct LedgerCounts {
     /// The findings that workers reported about the targets' rules.
     #[serde(default)]
     pub findings: Vec<RuleFinding>,
+    #[serde(default)]
+    pub scans: Vec<ScanStatus>,
     /// The number of requests that are done at every target, but held in review because of an
     /// unaccepted omission.
     #[serde(default)]

@@ -18,6 +18,7 @@
 
 mod casework;
 mod chunks;
+mod content_scans;
 mod legal_holds;
 mod tokens;
 

@@ -20,6 +20,7 @@ const FUNCTION_FILES: &[&str] = &[
     include_str!("functions/closed_cases.sql"),
     include_str!("functions/closing.sql"),
     include_str!("functions/clusters.sql"),
+    include_str!("functions/content_scans.sql"),
     include_str!("functions/counts.sql"),
     include_str!("functions/data_access.sql"),
     include_str!("functions/exceptions.sql"),
@@ -77,7 +78,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (49, "c979e6f01611b719");
+    const VERSION_AND_DIGEST: (i32, &str) = (50, "5c1b406158591119");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES.iter().copied());

@@ -56,6 +56,7 @@ pub mod audit_log;
 pub mod case_files;
 pub mod casework;
 pub mod compliance_metrics;
+pub mod content_scans;
 pub mod corrections;
 pub mod data_access;
 pub mod demand;

@@ -83,6 +83,7 @@ const MIGRATIONS: &[Migration] = &[
     (47, "plain_erasures", ""),
     (48, "load_of_cleanup", ""),
     (49, "data_map", include_str!("migrations/0049_data_map.sql")),
+    (50, "content_scans", include_str!("migrations/0050_content_scans.sql")),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

@@ -9,7 +9,7 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tokio_postgres::Client;
 
 use super::migrate::redact_error;
-use domicile_api::names::rights::{GROUP_ROLE, Role, database, ledger_login, owner, role};
+use domicile_api::names::rights::{GROUP_ROLE, Role, database, ledger_login, owner, role, scanner};
 
 /// The attributes that every ledger role has.
 const ROLE_ATTRIBUTES: &str = "NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION PASSWORD NULL";
@@ -22,6 +22,8 @@ enum RoleKind {
     Client,
     /// A client that also erases from the application's tables.
     Worker,
+    /// Reads all of the application's tables.
+    Scanner,
 }
 
 /// Returns the names of a workflow's roles that can log in.
@@ -61,6 +63,15 @@ pub fn ensure_roles_sql(workflow: &str) -> String {
     format!("DO {}", escape_literal(&body))
 }
 
+/// Returns SQL that creates the role of a workflow's content scan, which has no access to the ledger.
+#[must_use]
+pub fn ensure_scanner_sql(workflow: &str) -> String {
+    let mut body = String::new();
+    push_ensure_role(&mut body, &scanner(workflow), RoleKind::Scanner);
+    push_ensure_membership(&mut body, &scanner(workflow), GROUP_ROLE);
+    format!("DO {}", escape_literal(&format!("BEGIN {body}END")))
+}
+
 /// Defaults of the client roles, for settings that only a superuser can pin at login. Foreign keys
 /// and triggers depend on the first, and the cleanup after an erasure depends on the second.
 const PRIVILEGED_SETTINGS: &[(&str, &str)] = &[
@@ -89,7 +100,7 @@ fn push_ensure_role(body: &mut String, name: &str, kind: RoleKind) {
     // The instance manager sets and revokes a worker's BYPASSRLS together with its table
     // privileges.
     let (no_bypass, lacks_bypass) = match kind {
-        RoleKind::Worker => ("", "true"),
+        RoleKind::Worker | RoleKind::Scanner => ("", "true"),
         _ => ("NOBYPASSRLS", "NOT rolbypassrls"),
     };
     let (literal, quoted) = (escape_literal(name), escape_identifier(name));

@@ -112,6 +112,12 @@ impl IdentifierScheme {
         !self.unique_sets.is_empty() && !self.unique_sets.iter().flatten().any(|n| n == name)
     }
 
+    /// Returns whether a rule compares an identifier as a code or a phone number.
+    #[must_use]
+    pub fn ignores_punctuation(&self, name: &str) -> bool {
+        self.comparisons.contains_key(name)
+    }
+
     /// Returns the one form of all spellings that the rules match, if it differs from the
     /// [normalized](normalize) value.
     #[must_use]

@@ -232,6 +232,16 @@ impl Workflow {
             .find_map(|(target, manual)| (target == name).then_some(manual))
     }
 
+    /// Returns the names of the targets that have a content scan.
+    #[must_use]
+    pub fn scanned_targets(&self) -> Vec<String> {
+        self.targets
+            .iter()
+            .filter(|t| t.system.content_scan().is_some())
+            .map(|t| t.name.clone())
+            .collect()
+    }
+
     /// Returns whether erasures are suspended, because the ledger may lack legal holds.
     #[must_use]
     pub fn lacks_holds(&self) -> bool {

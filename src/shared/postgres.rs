@@ -126,6 +126,7 @@ pub struct PgConnector {
     unknown_ca_remedy: &'static str,
     /// Replaces the URL's password.
     tokens: Option<LoginTokens>,
+    server: TargetSessionAttrs,
 }
 
 /// Passwords that are each valid for one host only, such as the IAM tokens of Amazon RDS.
@@ -264,6 +265,7 @@ impl PgConnector {
             tls: Some(tls_connector(tls_config)),
             unknown_ca_remedy: "check that ca.crt contains the store's CA certificate",
             tokens: None,
+            server: TargetSessionAttrs::ReadWrite,
         })
     }
 
@@ -312,6 +314,7 @@ impl PgConnector {
             tls,
             unknown_ca_remedy: "put the CA certificate (PEM) in a Secret and reference its key in caFrom",
             tokens: None,
+            server: TargetSessionAttrs::ReadWrite,
         })
     }
 
@@ -344,6 +347,7 @@ impl PgConnector {
             tls: None,
             unknown_ca_remedy: "",
             tokens: None,
+            server: TargetSessionAttrs::ReadWrite,
         }
     }
 
@@ -376,6 +380,13 @@ impl PgConnector {
     pub fn with_options(mut self, overrides: &str) -> Self {
         self.config.options(pinned::options(overrides));
         self.is_pinned = true;
+        self
+    }
+
+    /// Makes [`Self::connect_primary`] select a standby or any host instead.
+    #[must_use]
+    pub fn with_server(mut self, server: TargetSessionAttrs) -> Self {
+        self.server = server;
         self
     }
 
@@ -415,7 +426,7 @@ impl PgConnector {
         config
             .host(&host.name)
             .port(host.port)
-            .target_session_attrs(TargetSessionAttrs::ReadWrite);
+            .target_session_attrs(self.server);
         if let Some(address) = host.address {
             config.hostaddr(address);
         }

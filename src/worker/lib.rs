@@ -14,6 +14,7 @@
 //! - [`wakeups`], [`polling`], [`batch_size`], [`backoff`], [`breaker`]: scheduling and retries
 //! - [`throttle`], [`load_monitor`]: yielding to the other clients of the ledger's store
 //! - [`rule_check`], [`failing_connector`]: detecting and reporting rules that cannot be applied
+//! - `content_scan`: verifying erasures against the content of a database
 //! - `scan_gate`: which coverage scan an erasure must match
 //! - [`lease`], [`renewal`], [`clock`]: lease handling
 //! - [`mail`]: letters to data subjects, by SMTP
@@ -21,8 +22,8 @@
 //! - [`batch_stats`], [`metrics`], [`http`]: autoscaling input and observability
 //!
 //! This module reloads the configuration, supervises the loops and handles shutdown. A worker never
-//! accesses another region's targets, does not need the Kubernetes API server, and never reads the
-//! wall clock.
+//! accesses another region's targets, does not need the Kubernetes API server, and never times a
+//! lease by the wall clock.
 
 pub mod backoff;
 pub mod batch_size;
@@ -31,6 +32,7 @@ pub mod bisection;
 pub mod breaker;
 pub mod chunk_writer;
 pub mod clock;
+mod content_scan;
 pub mod decrypt;
 pub mod erase_and_verify;
 pub mod evidence;
@@ -185,6 +187,7 @@ struct ActiveWorkflow {
     ledger_reachable: Arc<AtomicBool>,
     /// Limits concurrent chunk writes across all export loops.
     chunk_write_permits: Arc<Semaphore>,
+    scan_permits: Arc<Semaphore>,
     /// The running targets by name, each with the token that stops its loops.
     running: BTreeMap<String, (Target, CancellationToken)>,
     /// Stops the operation loops of all targets.
@@ -426,6 +429,7 @@ impl Worker {
             load_monitor,
             ledger_reachable: Arc::default(),
             chunk_write_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_CHUNK_WRITES)),
+            scan_permits: Arc::new(Semaphore::new(1)),
             running: BTreeMap::new(),
             stop_operations: stop.child_token(),
             stop,
@@ -466,6 +470,15 @@ impl Worker {
             signals: Arc::default(),
             rules_checked: watch::channel(false).0,
         };
+        if target.system.content_scan().is_some() {
+            let scans = content_scan::ScanLoop {
+                context: context.clone(),
+                workflow: checker.workflow.clone(),
+                connector: self.new_connector(&active.workflow.name, &target),
+                permits: active.scan_permits.clone(),
+            };
+            tasks.spawn(scans.run().instrument(span.clone()));
+        }
         let erasures = ErasureExecutor {
             context,
             workflow: checker.workflow.clone(),

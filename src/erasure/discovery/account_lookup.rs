@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use super::subject::SubjectTable;
 use crate::schema::{Column, is_valid_name};
-use crate::secret_names::split_words;
 use domicile_api::schema_pattern::SchemaPattern;
 
 /// A proposed lookup in the table of data subjects.
@@ -24,12 +23,7 @@ pub fn propose(SubjectTable { table, key }: &SubjectTable<'_>) -> Option<Account
     if key.values().any(|name| name == "email") || SchemaPattern::split(&table.name).is_some() {
         return None;
     }
-    // A name such as `manager_email` or `unconfirmed_email` can hold another person's address.
-    let is_qualified = |column: &Column| {
-        let name = split_words(&column.name).concat();
-        let name = name.strip_prefix(&table.noun()).unwrap_or(&name);
-        !matches!(name.trim_end_matches("address"), "email" | "mail")
-    };
+    let is_qualified = |column: &Column| !table.is_own_contact(column);
     let columns = table.columns.iter();
     let addresses = columns.filter(|c| c.is_email() && is_valid_name(&c.name));
     let column = addresses.min_by_key(|c| (is_qualified(c), !c.unique))?;

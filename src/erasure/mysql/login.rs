@@ -19,6 +19,7 @@ pub struct MySqlAddress {
     pub ca: Option<Vec<u8>>,
 }
 
+#[derive(Clone)]
 pub struct MySqlLogin {
     /// Replaces the URL and the CA in `credentials_dir`.
     pub address: Option<MySqlAddress>,

@@ -140,10 +140,7 @@ fn to_column(row: &[Value]) -> Column {
         max_length: info.max_length,
         not_null: !info.nullable,
         generated: info.generated,
-        restricts_values: false,
-        restricts_null: false,
-        in_unique_index: false,
-        unique: false,
+        ..Column::default()
     }
 }
 

@@ -22,6 +22,8 @@ static PERSONAL_NUMBERS: Terms = terms!(
     "phone phonenumber telephone tel mobile cellphone msisdn fax ssn socialsecurity taxid nationalid passport cardnumber \
      creditcard accountnumber zip zipcode postcode postalcode salary gender sex ip"
 );
+static PHONE: Terms =
+    terms!("phone phonenumber telephone tel mobile mobilenumber cellphone msisdn");
 static PERSONAL_TEXT: Terms = terms!(
     "email emails mail emailaddress firstname lastname middlename fullname givenname familyname maidenname surname forename \
      realname nickname username login customername contactname authorname recipientname holdername address addr addressline \
@@ -141,6 +143,15 @@ impl Table {
                 && self.columns.iter().any(Column::is_profile))
     }
 
+    /// Returns whether a column is the email address or phone number of the person in its row. A name such as
+    /// `manager_email` or `unconfirmed_email` can hold another person's.
+    pub(crate) fn is_own_contact(&self, column: &Column) -> bool {
+        let name = column.name_words().concat();
+        let name = name.strip_prefix(&self.noun()).unwrap_or(&name);
+        PHONE.contains(name)
+            || column.is_email() && matches!(name.trim_end_matches("address"), "email" | "mail")
+    }
+
     pub(crate) fn holds_files(&self) -> bool {
         FILE_TABLES.contains(self.noun().as_str())
     }
@@ -209,6 +220,10 @@ impl Column {
     pub(crate) fn is_email(&self) -> bool {
         let name = self.name_words().concat();
         self.class() == TypeClass::Text && (name.ends_with("mail") || name.ends_with("mailaddress"))
+    }
+
+    pub(crate) fn is_phone(&self) -> bool {
+        self.is_matchable() && ends_with_term(&self.name_words(), &PHONE)
     }
 
     pub(crate) fn is_secret(&self) -> bool {

@@ -15,6 +15,7 @@ use utoipa::ToSchema;
 use super::{Acceptance, HeldUp};
 use crate::validate::wire_name;
 use domicile_ledger::{ClosedCount, KindCount, LedgerCounts, RequestCount, RuleFinding, StepCount};
+use domicile_requests::content_scan::ScanStatus;
 use domicile_requests::model::Severity;
 
 /// Statistics on the workflow's requests.
@@ -47,6 +48,9 @@ pub struct RequestCounts {
     /// Problems that workers found when checking the rules against the targets.
     #[serde(default)]
     pub findings: Vec<RuleFindingSummary>,
+    /// For metrics. `/v1/scans` serves them.
+    #[serde(skip)]
+    pub scans: Vec<ScanStatus>,
 }
 
 impl RequestCounts {
@@ -250,6 +254,7 @@ impl From<LedgerCounts> for RequestCounts {
                 .collect(),
             targets: counts.steps.into_iter().map(TargetCounts::from).collect(),
             held: counts.held,
+            scans: counts.scans,
             findings: counts
                 .findings
                 .into_iter()

@@ -47,7 +47,7 @@ pub fn render_hba_conf() -> String {
 
 /// Renders `pg_ident.conf`, which maps the instance manager's `os_user` to its logins, the
 /// certificates of the instances of `store` (this PostgreSQL cluster) to the replication role, and a
-/// worker's certificate also to its login for the ledger.
+/// worker's certificate also to its logins for the ledger and for the content scan.
 ///
 /// A store name contains only lowercase letters, digits and `-`, so it needs no escaping in the
 /// regular expression.
@@ -57,7 +57,8 @@ pub fn render_ident_conf(store: &str, os_user: &str) -> String {
         "# Written by Domicile; changes are overwritten.\n\
          {}domicile_instances \"/^{store}-[0-9]+$\" {REPLICATION_ROLE}\n\
          domicile_rights \"/^(.*)$\" \\1\n\
-         domicile_rights \"/^(rights-.*)-worker$\" \\1-ledger\n",
+         domicile_rights \"/^(rights-.*)-worker$\" \\1-ledger\n\
+         domicile_rights \"/^(rights-.*)-worker$\" \\1-scanner\n",
         render_local_logins(os_user)
     )
 }

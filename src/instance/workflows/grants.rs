@@ -22,6 +22,7 @@ use crate::journal_schema::{self, SchemaState};
 use crate::postgres::session::{execute, redact_error};
 use domicile_api::names::rights::{Role, role};
 use domicile_api::privacy_data_store::{RightsTrouble, TableAccess};
+use domicile_api::schema_pattern::is_system_schema;
 
 /// What a reconciliation could not resolve.
 #[derive(Debug, Default)]
@@ -59,6 +60,29 @@ async fn needed_privileges(
         grants,
         missing,
     })
+}
+
+/// Returns the privileges of a content scan. `pg_read_all_data` would include the password hashes in the
+/// system catalog.
+async fn select_on_all_tables(transaction: &Transaction<'_>) -> anyhow::Result<BTreeSet<Grant>> {
+    let sql = "SELECT n.nspname::text, c.relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+         WHERE c.relkind IN ('r', 'p', 'm') AND NOT c.relispartition \
+           AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')";
+    let mut grants = BTreeSet::new();
+    for row in transaction
+        .query(sql, &[])
+        .await
+        .map_err(|e| redact_error(&e))?
+    {
+        let grant = Grant {
+            schema: row.try_get(0)?,
+            table: row.try_get(1)?,
+            privilege: "SELECT".to_owned(),
+            column: None,
+        };
+        grants.extend(Some(grant).filter(|grant| !is_system_schema(&grant.schema)));
+    }
+    Ok(grants)
 }
 
 /// Adds the privileges that a worker would get for `requested` to any role.
@@ -122,9 +146,14 @@ pub async fn reconcile(
             .extend(erasing().map(|w| workflow_problem(&w.workflow, true, &message)));
         report.security_findings.push(conflict);
     }
+    let mut scanners = BTreeMap::new();
+    for scanner in desired.scanners() {
+        rls_bypass_roles.insert(scanner.clone());
+        scanners.insert(scanner, select_on_all_tables(&transaction).await?);
+    }
     let mut sql = rls_bypass_changes(&transaction, members, &rls_bypass_roles).await?;
     for member in members {
-        let grants = workers.get(member);
+        let grants = workers.get(member).or(scanners.get(member));
         let current = read_grants(&transaction, member).await?;
         let usable_schemas = read_usable_schemas(&transaction, member).await?;
         let (current, usable_schemas) = match grants {
@@ -147,7 +176,7 @@ pub async fn reconcile(
             &current,
             grants.unwrap_or(&no_grants),
             &usable_schemas,
-            schema == SchemaState::Current && grants.is_some(),
+            schema == SchemaState::Current && workers.contains_key(member),
         ));
     }
     execute(&transaction, &sql).await?;
@@ -161,7 +190,7 @@ pub async fn reconcile(
         };
         report.security_findings = journal_schema::access::reconcile(&transaction, &users).await?;
     }
-    let view = find_superuser_view(&transaction, members).await?;
+    let view = find_superuser_view(&transaction, &workers.into_keys().collect()).await?;
     report.security_findings.extend(view);
     transaction.commit().await.map_err(|e| redact_error(&e))?;
     Ok(report)

@@ -115,3 +115,11 @@ COMMENT ON COLUMN shared.submission.self_approvable IS 'Whether the submitting u
 COMMENT ON COLUMN shared.submission.exact_hashes IS 'The 32-byte hash of each identifier value, concatenated in the order of names.';
 COMMENT ON COLUMN shared.submission.options IS 'Null, or any of purposes, source, recipient, resolveAt (a target), appealOf and spellings (search hashes).';
 COMMENT ON COLUMN shared.target.regions IS 'Empty for a manual target.';
+COMMENT ON COLUMN ledger.content_scan.requested IS 'Whether a user has asked for a scan that has not started.';
+COMMENT ON COLUMN ledger.content_scan.started_at IS 'The start of the current scan, or else of the last one.';
+COMMENT ON COLUMN ledger.content_scan.rules IS 'The rules digest of that scan.';
+COMMENT ON COLUMN ledger.content_scan.progress IS 'Null unless a scan has started and not finished.';
+COMMENT ON COLUMN ledger.content_scan.checkpoint IS 'Encrypted, because it holds row keys.';
+COMMENT ON COLUMN ledger.content_scan.result IS 'The final progress of the last finished scan.';
+COMMENT ON COLUMN ledger.scan_finding.fingerprint IS 'A keyed hash of the set of rows.';
+COMMENT ON COLUMN ledger.scan_finding.row_keys IS 'Encrypted with a key that is derived from the hash key.';

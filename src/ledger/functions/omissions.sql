@@ -7,6 +7,18 @@ LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT left(coalesce(finding ->> 'about', finding ->> 'detail'), 500)
 $$;
 
+-- Returns the findings of the coverage scans, and the omissions that content scans have found.
+CREATE OR REPLACE FUNCTION ledger.all_findings() RETURNS TABLE (target text, region text, findings jsonb)
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT f.target, f.region, f.findings FROM ledger.finding f
+    UNION ALL
+    SELECT f.target, t.regions[1], jsonb_agg(jsonb_build_object('weight', 'leaves-out', 'about', f.table_name || '.' || f.column_name, 'detail', format(
+        'the content scan found identifiers of current data subjects in %s.%s that their erasure would not reach (rows: %s): add a rule, '
+        'declare in dataMap that the column holds their data, or remove the data and scan again', f.table_name, f.column_name, f.row_count)))
+    FROM ledger.scan_finding f JOIN ledger.target t ON t.name = f.target
+    WHERE f.kind = 'uncovered-identifiers' AND t.regions <> '{}' GROUP BY 1, 2
+$$;
+
 -- Rebuilds ledger.omission from the acceptances and the current targets' findings of weight `leaves-out`. A
 -- `deferrable` finding comes from a check that an upgrade added. It counts as accepted until the target's rules change,
 -- so that the upgrade stalls no request. Of duplicates, an accepted one wins, then one that is not deferrable.
@@ -22,14 +34,14 @@ BEGIN
                coalesce(entry.item -> 'declared', a.justification, CASE WHEN entry.item @> '{"deferrable": true}'
                    AND t.rules = CASE entry.item ->> 'since' WHEN '49' THEN t.rules_before_49 ELSE t.rules_before_upgrade END THEN
                    '{"reason": "PendingReview", "because": "found by an upgrade of Domicile, and not reviewed yet"}'::jsonb END) AS accepted
-        FROM ledger.finding f
+        FROM ledger.all_findings() f
         LEFT JOIN ledger.target t ON t.name = f.target
         CROSS JOIN LATERAL (SELECT item, ledger.omission_name(item) AS name FROM jsonb_array_elements(f.findings) AS j (item)) entry
         -- An acceptance can quote the finding's name, its current text, or the text that earlier releases gave it.
         LEFT JOIN ledger.acceptance a ON a.target = f.target
             AND a.omission IN (entry.name, left(entry.item ->> 'detail', 500), entry.item ->> 'legacyDetail')
         WHERE entry.item ->> 'weight' = 'leaves-out' AND NOT ledger.is_retired_target(f.target)
-        ORDER BY f.target, entry.name, a.justification IS NULL, entry.item ? 'deferrable', entry.item ->> 'detail', a.omission),
+        ORDER BY f.target, entry.name, a.justification IS NULL AND NOT entry.item ? 'declared', entry.item ? 'deferrable', entry.item ->> 'detail', a.omission),
     deleted AS (
         DELETE FROM ledger.omission o
         WHERE NOT EXISTS (SELECT FROM reported r WHERE r.target = o.target AND r.name = o.name) RETURNING 1),
@@ -171,11 +183,12 @@ CREATE OR REPLACE FUNCTION observer.omissions() RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
         'held', (SELECT count(*) FROM ledger.request r WHERE r.blocked_by_omission),
+        'scans', shared.content_scans(),
         'findings', coalesce((SELECT jsonb_agg(jsonb_build_object('target', f.target, 'region', f.region) || entry.item
                                                || CASE WHEN o.accepted IS NULL THEN '{}'
                                                        ELSE jsonb_build_object('accepted', o.accepted) END
                                                ORDER BY f.target, f.region)
-            FROM ledger.finding f CROSS JOIN LATERAL jsonb_array_elements(f.findings) AS entry (item)
+            FROM ledger.all_findings() f CROSS JOIN LATERAL jsonb_array_elements(f.findings) AS entry (item)
             LEFT JOIN ledger.omission o
                 ON entry.item ->> 'weight' = 'leaves-out' AND o.target = f.target AND o.name = ledger.omission_name(entry.item)
             WHERE NOT ledger.is_retired_target(f.target)), '[]'))

@@ -81,6 +81,7 @@ fn build_draft(
     let mut drafts = progress.conditions(reason, message).to_vec();
     drafts.extend([resident, targets_ready]);
     drafts.push(coverage::rules_complete_condition(observed));
+    drafts.extend(coverage::erasures_verified_condition(observed));
     drafts.extend(ledger_conditions(observed));
     drafts.push(worker_status::scaled_condition(observed));
     drafts.extend(agreement::condition(observed));

@@ -1,4 +1,5 @@
-//! Derives the `RulesComplete` condition of a `RightsWorkflow`: whether its erasure rules cover all
+//! Derives the conditions `ErasuresVerified`, from the content scans, and `RulesComplete`: whether the
+//! erasure rules cover all
 //! personal data in its targets. The input is the findings of the workers' coverage scans of the
 //! targets, as read from the ledger.
 //!
@@ -11,6 +12,7 @@ use super::observe::ObservedState;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::rights_targets::Target;
 use domicile_api::rights_workflow::AcceptedOmission;
+use domicile_requests::content_scan::ScanStatus;
 use domicile_requests::model::{Finding, Severity};
 
 /// The maximum number of findings in a condition message. `kubectl domicile requests` shows all.
@@ -96,8 +98,12 @@ pub fn rules_complete_condition(observed: &ObservedState) -> ConditionDraft {
     }
     let (mut unaccepted, mut accepted_omissions, mut blocks_requests) =
         (Vec::new(), Vec::new(), false);
-    for (target, finding) in
-        findings(observed, Severity::Omission).filter(|(_, f)| f.declared.is_none())
+    // A declaration also accepts the content scan's finding of the same name.
+    let declared = findings(observed, Severity::Omission).filter(|(_, f)| f.declared.is_some());
+    let declared =
+        std::collections::BTreeSet::from_iter(declared.map(|(target, f)| (target, f.name())));
+    for (target, finding) in findings(observed, Severity::Omission)
+        .filter(|(target, f)| !declared.contains(&(*target, f.name())))
     {
         match find_acceptance(observed, target, finding) {
             Some(accepted) => accepted_omissions.push(format!(
@@ -155,4 +161,69 @@ pub fn rules_complete_condition(observed: &ObservedState) -> ConditionDraft {
         reasons::AS_SPECIFIED,
         format!("{message}{unmatched_note}"),
     )
+}
+
+/// Returns the `ErasuresVerified` condition, unless no target has a content scan or its findings.
+#[must_use]
+pub fn erasures_verified_condition(observed: &ObservedState) -> Option<ConditionDraft> {
+    let kind = conditions::ERASURES_VERIFIED;
+    let targets = observed
+        .workflow
+        .spec
+        .targets
+        .iter()
+        .filter(|t| t.content_scan().is_some());
+    let targets = Vec::from_iter(targets.map(|t| t.name.clone()));
+    let Some(summary) = observed.ledger.summary() else {
+        let message = "the operator has not read the ledger yet; see the BacklogKnown condition";
+        return targets
+            .first()
+            .map(|_| ConditionDraft::unknown(kind, reasons::UNKNOWN, message));
+    };
+    let tasks = summary.scans.iter().flat_map(|scan| {
+        scan.open_tasks().map(|f| {
+            format!(
+                "target {}, {}.{} (rows: {})",
+                scan.target, f.table, f.column, f.rows
+            )
+        })
+    });
+    if let Some(places) = format_list(tasks.collect()) {
+        let message = format!(
+            "the content scan found erased data subjects in {places}. Erase the rows, stop whatever imports them, and scan again"
+        );
+        return Some(ConditionDraft::new(
+            kind,
+            false,
+            reasons::ERASED_SUBJECTS_FOUND,
+            message,
+        ));
+    }
+    let scans = ScanStatus::of_targets(&summary.scans, targets);
+    let shortfalls = scans
+        .iter()
+        .filter_map(|scan| Some(format!("target {}: {}", scan.target, scan.shortfall()?)));
+    if let Some(message) = format_list(shortfalls.collect()) {
+        return Some(ConditionDraft::unknown(
+            kind,
+            reasons::SCAN_INCOMPLETE,
+            message,
+        ));
+    }
+    let times = scans.iter().filter_map(|scan| {
+        Some(format!(
+            "target {} at {:.0}",
+            scan.target, scan.finished_at?
+        ))
+    });
+    let message = format!(
+        "the content scan found no erased data subject in {}",
+        format_list(times.collect())?
+    );
+    Some(ConditionDraft::new(
+        kind,
+        true,
+        reasons::AS_SPECIFIED,
+        message,
+    ))
 }

@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use domicile_api::rights_workflow::Backlog;
 use domicile_ledger::{LedgerCounts, StepCount};
+use domicile_requests::content_scan::ScanStatus;
 use domicile_requests::model::{Acceptance, Finding, Severity};
 use domicile_requests::view::FailureSummary;
 
@@ -21,6 +22,8 @@ pub const FAILURE_THRESHOLD: u32 = 3;
 /// The result of one read of a ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LedgerSummary {
+    /// The content scans, without their progress.
+    pub scans: Vec<ScanStatus>,
     /// The number of open requests.
     pub open: i64,
     /// The number of open requests that are past their legal deadline.
@@ -118,6 +121,14 @@ impl From<&LedgerCounts> for LedgerSummary {
             revision: None,
             rules_digests: None,
             sync_error: None,
+            scans: counts
+                .scans
+                .iter()
+                .map(|scan| ScanStatus {
+                    current: None,
+                    ..scan.clone()
+                })
+                .collect(),
             retired: retired.iter().map(|s| s.target.clone()).collect(),
             // The set deduplicates identical findings from several regions.
             findings: counts

@@ -29,9 +29,10 @@ pub fn build_status(
     now: Timestamp,
 ) -> RightsWorkflowStatus {
     let mut old = workflow.status.clone().unwrap_or_default();
-    let agreement = conditions::CLUSTERS_AGREE;
-    if draft.conditions.iter().all(|c| c.kind != agreement) {
-        old.conditions.retain(|c| c.type_ != agreement);
+    for optional in [conditions::CLUSTERS_AGREE, conditions::ERASURES_VERIFIED] {
+        if draft.conditions.iter().all(|c| c.kind != optional) {
+            old.conditions.retain(|c| c.type_ != optional);
+        }
     }
     let generation = workflow.metadata.generation;
     RightsWorkflowStatus {
@@ -63,7 +64,8 @@ pub fn needs_write(
 
 /// The conditions that cause a warning event when they become false or change their reason while
 /// false. `Ready` has its own events.
-const WARNING_CONDITIONS: [&str; 8] = [
+const WARNING_CONDITIONS: [&str; 9] = [
+    conditions::ERASURES_VERIFIED,
     conditions::CLUSTERS_AGREE,
     conditions::KEYS_PRESENT,
     conditions::TARGETS_READY,

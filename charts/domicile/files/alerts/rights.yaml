@@ -97,6 +97,22 @@
   annotations:
     summary: The rules of target {{ $labels.sink }} in namespace {{ $labels.namespace }} have errors or do not cover some personal data
     runbook: docs/monitoring.md#rightscoveragefindings
+- alert: RightsErasedSubjectsFound
+  expr: max by (namespace, sink) (rights_scan_erased_subject_rows) > 0
+  for: 1m
+  labels:
+    severity: warning
+  annotations:
+    summary: The content scan found erased data subjects in target {{ $labels.sink }} in namespace {{ $labels.namespace }}
+    runbook: docs/monitoring.md#rightserasedsubjectsfound
+- alert: RightsScanIncomplete
+  expr: max by (namespace, sink) (rights_scan_incomplete) > 0
+  for: 1h
+  labels:
+    severity: warning
+  annotations:
+    summary: The content scan of target {{ $labels.sink }} in namespace {{ $labels.namespace }} fails, has no worker or skips data
+    runbook: docs/monitoring.md#rightsscanincomplete
 - alert: RightsInReview
   expr: max by (namespace) (rights_open_requests{state="in-review"}) > 0
   for: 3d

@@ -1,0 +1,189 @@
+//! Builds the SQL expressions that name the data subjects whose erasure would reach a row. Performs no I/O.
+
+use super::reader::ContentReader;
+use crate::reach::Reach;
+use crate::schema::Table;
+use domicile_api::rights_targets::TableErasure;
+
+/// Beyond these limits, a row's owner counts as unknown.
+const MAX_DEPTH: usize = 5;
+const MAX_PATHS: usize = 32;
+
+pub enum Expression<'a> {
+    Column(&'a String),
+    Computed(String),
+}
+
+/// One way by which an erasure reaches the rows of a table.
+pub struct OwnerPath<'a> {
+    /// The columns that it clears. If empty, it deletes the rows.
+    cleared: &'a [String],
+    /// The owner's identifiers, sorted by name. Empty if no expression can name the owner.
+    pub identifiers: Vec<(&'a String, Expression<'a>)>,
+}
+
+impl OwnerPath<'_> {
+    pub fn erases(&self, column: &String) -> bool {
+        self.cleared.is_empty() || self.cleared.contains(column)
+    }
+}
+
+pub struct PathBuilder<'a, 'r> {
+    pub reach: &'a Reach<'a>,
+    pub sql: &'r dyn ContentReader,
+}
+
+impl<'a> PathBuilder<'a, '_> {
+    pub fn render(&self, expression: &Expression<'_>, depth: usize) -> String {
+        match expression {
+            Expression::Column(name) => format!("t{depth}.{}", self.sql.quote_name(name)),
+            Expression::Computed(sql) => sql.clone(),
+        }
+    }
+
+    /// Returns the condition for a rule's `only`.
+    pub fn filter_sql(&self, rule: &TableErasure, depth: usize) -> String {
+        let conditions = rule.only.iter().map(|(column, value)| {
+            format!(
+                "t{depth}.{} = {}",
+                self.sql.quote_name(column),
+                self.sql.quote_literal(value)
+            )
+        });
+        Vec::from_iter(conditions).join(" AND ")
+    }
+
+    /// Returns the paths to the rows of `table`, whose alias ends in `depth`.
+    pub fn paths(&self, table: &Table, depth: usize) -> Vec<OwnerPath<'a>> {
+        let (graph, mut paths) = (&self.reach.graph, Vec::new());
+        let unknown = |cleared| {
+            vec![OwnerPath {
+                cleared,
+                identifiers: Vec::new(),
+            }]
+        };
+        if depth > MAX_DEPTH {
+            return unknown(&[]);
+        }
+        for (_, rule) in graph
+            .rules_of(table.oid)
+            .filter(|(index, _)| depth == 0 || !graph.clears_reference(*index))
+        {
+            for mut path in self
+                .rule_paths(table, rule, depth)
+                .unwrap_or_else(|| unknown(&[]))
+            {
+                for (_, expression) in path
+                    .identifiers
+                    .iter_mut()
+                    .filter(|_| !rule.only.is_empty())
+                {
+                    *expression = Expression::Computed(format!(
+                        "CASE WHEN {} THEN {} END",
+                        self.filter_sql(rule, depth),
+                        self.render(expression, depth)
+                    ));
+                }
+                paths.push(OwnerPath {
+                    cleared: &rule.clear_columns,
+                    ..path
+                });
+            }
+        }
+        for key in self
+            .reach
+            .cascades
+            .iter()
+            .filter(|key| key.child == table.oid && key.parent != table.oid)
+        {
+            paths.extend(
+                self.join(key.columns, key.parent, key.referenced, depth)
+                    .unwrap_or_else(|| unknown(&[])),
+            );
+        }
+        if paths.len() > MAX_PATHS {
+            unknown(&[])
+        } else {
+            paths
+        }
+    }
+
+    fn rule_paths(
+        &self,
+        table: &Table,
+        rule: &'a TableErasure,
+        depth: usize,
+    ) -> Option<Vec<OwnerPath<'a>>> {
+        let graph = &self.reach.graph;
+        let Some((column, parent)) = rule.follow.first_key_value() else {
+            let mut identifiers = Vec::from_iter(
+                rule.columns
+                    .iter()
+                    .map(|(column, name)| (name, Expression::Column(column))),
+            );
+            identifiers.sort_by_key(|(name, _)| *name);
+            return rule.referenced_by.is_empty().then(|| {
+                vec![OwnerPath {
+                    cleared: &[],
+                    identifiers,
+                }]
+            });
+        };
+        let parent = graph.table_by_name(parent)?;
+        match graph
+            .outgoing(table.oid)
+            .iter()
+            .find(|key| key.parent == parent && graph.covers_key(rule, key))
+        {
+            Some(key) => self.join(key.columns, parent, key.referenced, depth),
+            None => self.join(
+                std::slice::from_ref(column),
+                parent,
+                graph.primary_key(parent).filter(|key| key.len() == 1)?,
+                depth,
+            ),
+        }
+    }
+
+    fn join(
+        &self,
+        columns: &'a [String],
+        parent: u32,
+        referenced: &[String],
+        depth: usize,
+    ) -> Option<Vec<OwnerPath<'a>>> {
+        let (parent, inner, pairs) = (
+            self.reach.tables.get(&parent)?,
+            depth + 1,
+            columns.iter().zip(referenced),
+        );
+        let conditions = pairs.clone().map(|(own, other)| {
+            format!(
+                "t{inner}.{} = t{depth}.{}",
+                self.sql.quote_name(other),
+                self.sql.quote_name(own)
+            )
+        });
+        let source = format!(
+            "{} AS t{inner} WHERE {}",
+            self.sql.table_sql(parent),
+            Vec::from_iter(conditions).join(" AND ")
+        );
+        let mut paths = self.paths(parent, inner);
+        for path in &mut paths {
+            path.cleared = &[];
+            for (_, expression) in &mut path.identifiers {
+                *expression = match pairs.clone().find(
+                    |(_, other)| matches!(expression, Expression::Column(name) if name == other),
+                ) {
+                    Some((own, _)) => Expression::Column(own),
+                    None => Expression::Computed(format!(
+                        "(SELECT {} FROM {source} LIMIT 1)",
+                        self.render(expression, inner)
+                    )),
+                };
+            }
+        }
+        Some(paths).filter(|paths| !paths.is_empty())
+    }
+}
