@@ -1,104 +1,248 @@
 # Synapse 1.120. Model-labelled; see README.md.
 name: synapse
-heldOut: true
+heldOut: false
 tables: 162
 subject: users
-personal:
-  access_tokens: [user_id, device_id, refresh_token_id]
-  account_data: [user_id]
-  account_validity: [user_id]
-  blocked_rooms: [user_id]
-  current_state_delta_stream: [state_key]
-  current_state_events: [state_key]
-  dehydrated_devices: [user_id]
-  delayed_events: [user_localpart]
-  deleted_pushers: [user_id]
-  device_auth_providers: [user_id]
-  device_federation_outbox: []
-  device_inbox: [user_id]
-  device_lists_changes_in_room: [user_id]
-  device_lists_outbound_last_success: [user_id]
-  device_lists_outbound_pokes: [user_id]
-  device_lists_remote_cache: [user_id]
-  device_lists_remote_extremeties: [user_id]
-  device_lists_remote_pending: [user_id]
-  device_lists_remote_resync: [user_id]
-  device_lists_stream: [user_id]
-  devices: [user_id]
-  e2e_cross_signing_keys: [user_id]
-  e2e_cross_signing_signatures: [user_id]
-  e2e_device_keys_json: [user_id]
-  e2e_fallback_keys_json: [user_id]
-  e2e_one_time_keys_json: [user_id]
-  e2e_room_keys: [user_id]
-  e2e_room_keys_versions: [user_id]
-  erased_users: [user_id]
-  event_auth_chain_to_calculate: [state_key]
-  event_json: [event_id]
-  event_push_actions: [user_id]
-  event_push_actions_staging: [user_id]
-  event_push_summary: [user_id]
-  event_reports: [user_id]
-  event_search: [sender, event_id]
-  event_txn_id_device_id: [user_id, device_id, event_id]
-  events: [sender]
-  federation_inbound_events_staging: []
-  ignored_users: [ignorer_user_id]
-  local_current_membership: [user_id]
-  local_media_repository: [user_id]
-  local_media_repository_thumbnails: [media_id]
-  local_media_repository_url_cache: [media_id]
-  login_tokens: [user_id]
-  monthly_active_users: [user_id]
-  open_id_tokens: [user_id]
-  per_user_experimental_features: [user_id]
-  presence_stream: [user_id]
-  profiles: [user_id, full_user_id]
-  push_rules: [user_name]
-  push_rules_enable: [user_name]
-  push_rules_stream: [user_id]
-  pusher_throttle: [pusher]
-  pushers: [user_name, access_token, device_id]
-  ratelimit_override: [user_id]
-  receipts_graph: [user_id]
-  receipts_linearized: [user_id]
-  refresh_tokens: [user_id, device_id, next_token_id]
-  remote_media_cache: []
-  room_account_data: [user_id]
-  room_aliases: []
-  room_memberships: [user_id]
-  room_reports: [user_id]
-  room_tags: [user_id]
-  room_tags_revisions: [user_id]
-  rooms: []
-  sessions: []
-  sliding_sync_connection_positions: [connection_key]
-  sliding_sync_connection_required_state: [connection_key]
-  sliding_sync_connection_room_configs: [connection_position, required_state_id]
-  sliding_sync_connection_streams: [connection_position]
-  sliding_sync_connections: [user_id]
-  sliding_sync_membership_snapshots: [user_id]
-  state_events: [state_key]
-  state_groups_state: [state_key]
-  threepid_guest_access_tokens: [address]
-  threepid_validation_session: [address]
-  threepid_validation_token: [session_id]
-  ui_auth_sessions: [session_id]
-  ui_auth_sessions_credentials: [session_id]
-  ui_auth_sessions_ips: [session_id, ip]
-  user_daily_visits: [user_id]
-  user_directory: [user_id]
-  user_directory_search: [user_id]
-  user_directory_stale_remote_users: [user_id]
-  user_external_ids: [user_id]
-  user_filters: [user_id, full_user_id]
-  user_ips: [user_id]
-  user_signature_stream: [from_user_id]
-  user_stats_current: [user_id]
-  user_threepid_id_server: [user_id, address]
-  user_threepids: [user_id, address]
-  users: [name]
-  users_in_public_rooms: [user_id]
-  users_pending_deactivation: [user_id]
-  users_to_send_full_presence_to: [user_id]
-  users_who_share_private_rooms: [user_id]
+owned:
+  access_tokens: user_id
+  account_data: user_id
+  account_validity: user_id
+  cache_invalidation_stream_by_instance: keys
+  current_state_delta_stream: state_key
+  current_state_events: state_key
+  dehydrated_devices: user_id
+  delayed_events: user_localpart
+  deleted_pushers: user_id
+  device_auth_providers: user_id
+  device_federation_outbox: messages_json
+  device_inbox: user_id
+  device_lists_changes_in_room: user_id
+  device_lists_outbound_last_success: user_id
+  device_lists_outbound_pokes: user_id
+  device_lists_stream: user_id
+  devices: user_id
+  e2e_cross_signing_keys: user_id
+  e2e_cross_signing_signatures: user_id
+  e2e_device_keys_json: user_id
+  e2e_fallback_keys_json: user_id
+  e2e_one_time_keys_json: user_id
+  e2e_room_keys: user_id
+  e2e_room_keys_versions: user_id
+  erased_users: user_id
+  event_auth: event_id
+  event_auth_chain_to_calculate: state_key
+  event_auth_chains: event_id
+  event_edges: event_id
+  event_expiry: event_id
+  event_forward_extremities: event_id
+  event_json: event_id
+  event_labels: event_id
+  event_push_actions: user_id
+  event_push_actions_staging: user_id
+  event_push_summary: user_id
+  event_relations: event_id
+  event_reports: user_id
+  event_search: event_id
+  event_to_state_groups: event_id
+  event_txn_id_device_id: user_id
+  events: sender
+  ex_outlier_stream: event_id
+  ignored_users: ignorer_user_id
+  local_current_membership: user_id
+  local_media_repository: user_id
+  local_media_repository_thumbnails: media_id
+  local_media_repository_url_cache: media_id
+  login_tokens: user_id
+  monthly_active_users: user_id
+  open_id_tokens: user_id
+  partial_state_events: event_id
+  per_user_experimental_features: user_id
+  presence_stream: user_id
+  profiles: full_user_id
+  push_rules: user_name
+  push_rules_enable: user_name
+  push_rules_stream: user_id
+  pusher_throttle: pusher
+  pushers: user_name
+  ratelimit_override: user_id
+  receipts_graph: user_id
+  receipts_linearized: user_id
+  redactions: event_id
+  refresh_tokens: user_id
+  room_account_data: user_id
+  room_memberships: user_id
+  room_reports: user_id
+  room_tags: user_id
+  room_tags_revisions: user_id
+  scheduled_tasks: resource_id
+  sliding_sync_connection_positions: connection_key
+  sliding_sync_connection_required_state: connection_key
+  sliding_sync_connection_room_configs: connection_position
+  sliding_sync_connection_streams: connection_position
+  sliding_sync_connections: user_id
+  sliding_sync_membership_snapshots: user_id
+  state_events: state_key
+  state_groups_state: state_key
+  threepid_guest_access_tokens: address
+  threepid_validation_session: address
+  threepid_validation_token: session_id
+  ui_auth_sessions: serverdict
+  ui_auth_sessions_credentials: session_id
+  ui_auth_sessions_ips: session_id
+  un_partial_stated_event_stream: event_id
+  user_daily_visits: user_id
+  user_directory: user_id
+  user_directory_search: user_id
+  user_external_ids: user_id
+  user_filters: full_user_id
+  user_ips: user_id
+  user_signature_stream: from_user_id
+  user_stats_current: user_id
+  user_threepid_id_server: user_id
+  user_threepids: user_id
+  users_in_public_rooms: user_id
+  users_pending_deactivation: user_id
+  users_to_send_full_presence_to: user_id
+  users_who_share_private_rooms: user_id
+references:
+  users.name: [user_id, full_user_id, user_name, sender, state_key, creator, ignorer_user_id, ignored_user_id, from_user_id, other_user_id,
+    target_user_id, puppets_user_id, quarantined_by, first_inviter, resource_id]
+  profiles.user_id: [user_filters.user_id, user_localpart]
+  profiles.displayname: [room_memberships.display_name, user_directory.display_name]
+  profiles.avatar_url: [avatar_url]
+  user_threepids.address: [address, pushkey]
+  devices.device_id: [device_id, effective_device_id, target_device_id]
+  access_tokens.id: [pushers.access_token]
+  access_tokens.token: [user_ips.access_token]
+  pushers.id: [pusher]
+  push_rules.rule_id: [rule_id]
+  e2e_room_keys_versions.version: [e2e_room_keys.version]
+  events.event_id: [event_id, prev_event_id, auth_id, relates_to_id, redacts, latest_event_id, threads.thread_id]
+  events.stream_ordering: [event_stream_ordering, event_search.stream_ordering, event_push_actions.stream_ordering]
+  rooms.room_id: [room_id]
+  room_aliases.room_alias: [room_alias]
+  state_groups.id: [state_group]
+  destinations.destination: [destination]
+  local_media_repository.media_id: [media_id]
+  threepid_validation_session.session_id: [threepid_validation_token.session_id]
+sameOwner: [device_id, effective_device_id, sender, state_key, address, pushkey, access_token, refresh_token_id, required_state_id, rule_id,
+  version, display_name, avatar_url, user_filters.user_id, membership_event_id, current_state_delta_stream.event_id,
+  current_state_delta_stream.prev_event_id, current_state_events.event_id, state_events.event_id, state_groups_state.event_id,
+  event_auth_chain_to_calculate.event_id, event_txn_id_device_id.event_id, local_current_membership.event_id, room_memberships.event_id,
+  current_state_events.event_stream_ordering, local_current_membership.event_stream_ordering, room_memberships.event_stream_ordering,
+  sliding_sync_membership_snapshots.event_stream_ordering, ex_outlier_stream.event_stream_ordering, event_search.stream_ordering]
+shared: [ignored_users.ignored_user_id, users_who_share_private_rooms.other_user_id, e2e_cross_signing_signatures.target_user_id]
+values:
+  account_data_type: m.direct
+  actions: '["notify"]'
+  algorithm: signed_curve25519
+  app_display_name: 'Email Notifications'
+  app_id: m.email
+  auth_data: '{"value":"<text>"}'
+  auth_provider: oidc
+  auth_provider_id: oidc
+  cache_func: get_user_by_id
+  clientdict: '{"value":"<text>"}'
+  conn_id: '<hex:24>'
+  consent_server_notice_sent: v1
+  consent_version: v1
+  content: '{"value":"<text>"}'
+  delay_id: '<hex:24>'
+  device_data: '{"value":"<text>"}'
+  event_instance_name: master
+  event_type: m.room.member
+  feature: msc3881
+  filter_json: '{"value":"<text>"}'
+  id_server: identity.example.org
+  instance_name: master
+  key_id: '<hex:24>'
+  key_json: '{"value":"<text>"}'
+  keydata: '{"user_id":"<users.name>","keys":{"ed25519":"<text>"}}'
+  keys: '{<users.name>}'
+  keytype: master
+  kind: email
+  lang: en
+  last_token: s1
+  lock: X
+  media_type: image/png
+  medium: email
+  membership: join
+  message_json: '{"value":"<text>"}'
+  messages_json: '{"sender":"<users.name>","messages":{"body":"<text>"}}'
+  og: '{"value":"<text>"}'
+  op: ADD
+  opentracing_context: '{}'
+  params: '{"value":"<text>"}'
+  prev_state: null
+  profile_tag: ''
+  receipt_type: m.read
+  rejection_reason: null
+  relation_type: m.annotation
+  required_state: '[["m.room.name",""]]'
+  room_name: Lobby
+  room_status: live
+  room_type: null
+  serverdict: '{"request_user_id":"<users.name>"}'
+  session_data: '{"value":"<text>"}'
+  session_id: '<hex:24>'
+  stage_type: m.login.password
+  stream: rooms
+  thread_id: main
+  thumbnail_method: crop
+  thumbnail_type: image/png
+  tombstone_successor_room_id: null
+  type: m.room.member
+  unrecognized_keys: null
+  user_ids: '["<e2e_cross_signing_signatures.target_user_id>"]'
+  user_type: null
+  current_state_events.room_id: <events.room_id>
+  destinations.destination: <text>.example.org
+  device_lists_remote_cache.device_id: '<hex:10>'
+  device_lists_remote_cache.user_id: '@<text>:example.org'
+  device_lists_remote_extremeties.user_id: '@<text>:example.org'
+  device_lists_remote_pending.device_id: '<hex:10>'
+  device_lists_remote_pending.user_id: '@<text>:example.org'
+  device_lists_remote_resync.user_id: '@<text>:example.org'
+  devices.device_id: '<hex:10>'
+  e2e_device_keys_json.key_json: '{"user_id":"<users.name>","keys":{"ed25519":"<text>"}}'
+  e2e_room_keys_versions.algorithm: m.megolm_backup.v1.curve25519-aes-sha2
+  event_backward_extremities.event_id: '$<hex>'
+  event_failed_pull_attempts.event_id: '$<hex>'
+  event_json.internal_metadata: '{"device_id":"<devices.device_id>"}'
+  event_json.json: '{"sender":"<users.name>","content":{"displayname":"<profiles.displayname>","reason":"<text>"}}'
+  event_json.room_id: <events.room_id>
+  event_search.key: content.body
+  event_search.room_id: <events.room_id>
+  event_txn_id_device_id.txn_id: '<hex:24>'
+  events.event_id: '$<hex>'
+  federation_inbound_events_staging.event_id: '$<hex>'
+  local_current_membership.room_id: <events.room_id>
+  local_media_repository.media_id: '<hex:24>'
+  partial_state_events.room_id: <events.room_id>
+  presence_stream.state: online
+  profiles.user_id: user<marker>
+  pushers.data: '{"value":"<text>"}'
+  receipts_graph.data: '{"ts":1704110400000}'
+  receipts_graph.event_ids: '["<receipts_linearized.event_id>"]'
+  receipts_linearized.data: '{"ts":1704110400000}'
+  refresh_tokens.next_token_id: null
+  rejections.event_id: '$<hex>'
+  remote_media_cache.media_id: '<hex:24>'
+  remote_media_cache_thumbnails.media_id: <remote_media_cache.media_id>
+  room_aliases.room_alias: '#<text>:example.com'
+  room_memberships.room_id: <events.room_id>
+  rooms.room_id: '!<hex:18>:example.com'
+  scheduled_tasks.action: redact_all_events
+  scheduled_tasks.status: complete
+  state_events.room_id: <events.room_id>
+  ui_auth_sessions.description: 'modify your account password'
+  ui_auth_sessions.method: POST
+  ui_auth_sessions.uri: '/_matrix/client/v3/account/password'
+  ui_auth_sessions_credentials.result: '"<users.name>"'
+  user_directory_stale_remote_users.user_id: '@<text>:example.org'
+  user_threepids.address: <marker>@example.com
+  users.appservice_id: null
+  users.name: '@<profiles.user_id>:example.com'
+  worker_read_write_locks.lock_key: <text>
+  worker_read_write_locks.lock_name: <text>
+  worker_read_write_locks.write_lock: false
