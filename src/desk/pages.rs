@@ -14,6 +14,7 @@
 //! - `casework`: the assignee, notes and corrected values of a request
 //! - `manual_tasks`: the tasks of a system without an API; `task_upload`: their export files
 //! - `legal_holds`: suspended erasures; `exceptions`: the denial of a deletion at some targets
+//! - `data_map`: the systems' tables; `findings`: actions on content scans and omissions
 //! - `letters`: letters to the data subject
 //! - `submit`: the new-request form; `import`: spreadsheet import; `opt_ins`: renewed consent
 //! - `subject_data`: a data subject's identifiers and export
@@ -38,7 +39,9 @@ mod bulk_actions;
 mod casework;
 mod closing_checks;
 mod compliance_metrics;
+mod data_map;
 mod exceptions;
+mod findings;
 mod form_values;
 mod import;
 mod legal_holds;
@@ -113,6 +116,7 @@ enum Tab {
     /// Closed requests.
     Ended,
     Holds,
+    DataMap,
     /// Compliance metrics and the request register.
     Figures,
     /// The audit log.
@@ -169,6 +173,18 @@ pub fn router(desk: Arc<Desk>) -> Router {
         )
         .route("/opt-in", get(opt_ins::page).post(opt_ins::record))
         .route("/opt-in/recorded", get(opt_ins::confirmation))
+        .route("/data-map", get(data_map::page))
+        .route("/data-map.csv", get(data_map::download_csv))
+        .route(
+            "/data-map/{target}",
+            get(data_map::page).post(findings::start_scan),
+        )
+        .route("/findings/rows", post(findings::show_rows))
+        .route("/findings/dismiss", post(findings::dismiss))
+        .route(
+            "/requests/{id}/omissions",
+            post(findings::finish_with_omissions),
+        )
         .route("/overview", get(overview::page))
         .route("/file", get(submit::page).post(submit::submit_request))
         .route("/filed/{id}", get(submit::receipt_page))

@@ -3,9 +3,11 @@
 //!
 //! - `gaps`: what the rules leave to declare
 //! - `declarations`: what the map declares
+//! - `summary`: the effect of an erasure on each table
 
 pub mod declarations;
 pub mod gaps;
+pub mod summary;
 
 use std::collections::BTreeSet;
 

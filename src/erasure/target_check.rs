@@ -10,6 +10,7 @@ use crate::reach::{BoundRules, Reach};
 use crate::schema::Schema;
 use crate::{data_map, guessed_omissions};
 use domicile_api::rights_targets::{Resolution, RulesFile, TableErasure};
+use domicile_requests::data_map::{MappedTable, TableEffect};
 use domicile_requests::model::{Finding, Severity};
 use domicile_requests::workflow_file::{System, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
@@ -60,6 +61,8 @@ impl TargetContext<'_> {
 #[derive(Default)]
 pub struct TargetChecker {
     cached: Option<CachedSchema>,
+    /// The tables of a SQL target, as of the last check.
+    pub tables: Vec<MappedTable>,
 }
 
 struct CachedSchema {
@@ -90,7 +93,7 @@ impl TargetChecker {
         }
         if let Some(rules) = context.target.system.sql_rules() {
             match self.read_schema(connector, version).await {
-                Ok(schema) => check_schema(schema, context, &rules, &mut findings),
+                Ok(schema) => self.tables = check_schema(schema, context, &rules, &mut findings),
                 Err(error)
                     if rules.data_map.is_none() && error.reason == FailureReason::Timeout =>
                 {
@@ -137,7 +140,7 @@ fn check_schema(
     context: TargetContext<'_>,
     rules: &RulesFile,
     findings: &mut Vec<Finding>,
-) {
+) -> Vec<MappedTable> {
     let bound = context.bind(schema, rules);
     let reach = Reach::new(schema, &bound);
     match &rules.data_map {
@@ -161,6 +164,9 @@ fn check_schema(
     if rules.data_map.is_some() {
         summarize_excess(findings);
     }
+    let mut tables = data_map::summary::summarize(&reach, rules);
+    tables.retain(|table| table.effect != TableEffect::Unmapped || !covered.contains(&table.name));
+    tables
 }
 
 fn summarize_excess(findings: &mut Vec<Finding>) {

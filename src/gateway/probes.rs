@@ -108,6 +108,7 @@ mod tests {
         assert_eq!(fetch("/readyz").await.0, 503);
         assert_eq!(fetch("/counts").await.0, 503);
         counts_tx.send_replace(Some(Arc::new(RequestCounts {
+            scans: Vec::new(),
             at: jiff::Timestamp::UNIX_EPOCH,
             open: 3,
             nearest_deadline: None,

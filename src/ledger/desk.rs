@@ -244,6 +244,9 @@ pub struct TaskList {
     /// The number of legal holds whose review date has come.
     #[serde(default)]
     pub due_holds: u32,
+    /// The targets in which a content scan has found erased data subjects.
+    #[serde(default)]
+    pub scan_findings: Vec<String>,
     /// The oldest released holds whose retained data awaits a decision.
     #[serde(default)]
     pub undecided_holds: Vec<Uuid>,

@@ -59,6 +59,7 @@ pub mod compliance_metrics;
 pub mod content_scans;
 pub mod corrections;
 pub mod data_access;
+pub mod data_map;
 pub mod demand;
 pub mod desk;
 pub mod encryption;

@@ -8,6 +8,7 @@
 pub mod actions;
 pub mod combinations;
 pub mod content_scan;
+pub mod data_map;
 pub mod deadline_extension;
 pub mod erasure_journal;
 pub mod evidence;

@@ -190,6 +190,13 @@ impl RuleChecker {
                     self.log_blocking_findings(&history.findings);
                 }
                 let accepted = self.report(&history.findings).await;
+                if accepted && !checker.tables.is_empty() {
+                    let result = self
+                        .ledger
+                        .publish_data_map(&self.target.name, &checker.tables)
+                        .await;
+                    self.record_call_result("report", &result);
+                }
                 reported = accepted.then(|| (history.findings.clone(), now));
             }
             if reported.is_some() {

@@ -12,6 +12,7 @@ pub(super) async fn stylesheet(headers: HeaderMap) -> Response {
         include_str!("../templates/acts.css"),
         include_str!("../templates/forms.css"),
         include_str!("../templates/figures.css"),
+        include_str!("../templates/data_map.css"),
         include_str!("../templates/overview.css")
     );
     serve_asset(&headers, "text/css", style)

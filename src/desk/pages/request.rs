@@ -122,6 +122,7 @@ struct RequestPage {
     on_legal_hold: bool,
     awaits_exception_review: bool,
     exception_targets: Vec<String>,
+    can_finish_with_omissions: bool,
     /// The encoded version of the request, by which a form from an outdated page is rejected.
     version: String,
     task_position: Option<String>,
@@ -359,6 +360,7 @@ fn build_page(
         id: view.id,
         on_legal_hold: view.waiting_for == Some(WaitingFor::Hold),
         awaits_exception_review: view.waiting_for == Some(WaitingFor::Exception),
+        can_finish_with_omissions: user.permissions.approve && view.held,
         exception_targets: if user.permissions.approve && !decided_original {
             eligible_targets(&view)
         } else {

@@ -164,6 +164,7 @@ struct TasksPage {
     /// The manual targets with open tasks, each with the number of requests.
     manual_tasks: Vec<(String, String)>,
     due_holds: u32,
+    scan_findings: Vec<String>,
     /// IDs and short references.
     undecided_holds: Vec<(uuid::Uuid, String)>,
     rows: Vec<TaskRow>,
@@ -228,6 +229,7 @@ pub(super) async fn page(
             .iter()
             .map(|t| BlockerRow::new(t, &desk, now))
             .collect(),
+        scan_findings: list.scan_findings.clone(),
         due_holds: if user.permissions.hold {
             list.due_holds
         } else {

@@ -8,8 +8,9 @@
 --   matched    a target had data, or none was searched because users retired all steps: closes
 --   unmatched  no target had data: goes to review or closes as nobody-found (the default for a government registry)
 --   null       stays as it is, because it waits for staff
--- While an unaccepted omission exists, exported, matched and unmatched requests are blocked in review instead.
-CREATE OR REPLACE FUNCTION ledger.complete_requests(request_ids uuid[]) RETURNS void
+-- While an unaccepted omission exists, exported, matched and unmatched requests are blocked in review instead,
+-- unless staff have reviewed them and decided to proceed `despite_omissions`.
+CREATE OR REPLACE FUNCTION ledger.complete_requests(request_ids uuid[], despite_omissions boolean DEFAULT false) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 DECLARE
@@ -67,7 +68,7 @@ BEGIN
         UPDATE ledger.request SET state = 'open', blocked_by_omission = false WHERE id = ANY (outdated) AND blocked_by_omission;
         PERFORM ledger.add_missing_steps(outdated);
     END IF;
-    IF EXISTS (SELECT FROM ledger.omission o WHERE o.accepted IS NULL) THEN
+    IF EXISTS (SELECT FROM ledger.omission o WHERE o.accepted IS NULL) AND NOT despite_omissions THEN
         UPDATE ledger.request SET state = 'in-review', blocked_by_omission = true WHERE id = ANY (matched || exported || unmatched) AND NOT blocked_by_omission;
         RETURN;
     END IF;
@@ -80,7 +81,7 @@ BEGIN
     IF unmatched IS NOT NULL THEN
         WITH sent_to_review AS (
             UPDATE ledger.request r SET state = 'in-review', blocked_by_omission = false
-            WHERE r.id = ANY (unmatched) AND coalesce(r.review_if_no_match, r.channel <> 'registry') RETURNING r.id)
+            WHERE r.id = ANY (unmatched) AND coalesce(r.review_if_no_match, r.channel <> 'registry') AND NOT despite_omissions RETURNING r.id)
         SELECT coalesce(array_agg(r.id), '{}') INTO in_review FROM sent_to_review r;
         unmatched := ARRAY(SELECT request_id FROM unnest(unmatched) request_id WHERE request_id <> ALL (in_review));
         IF unmatched <> '{}' THEN

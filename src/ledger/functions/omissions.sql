@@ -193,3 +193,37 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
                 ON entry.item ->> 'weight' = 'leaves-out' AND o.target = f.target AND o.name = ledger.omission_name(entry.item)
             WHERE NOT ledger.is_retired_target(f.target)), '[]'))
 $$;
+
+-- Stores what an erasure does to each table of a SQL target. Workers repeat this call.
+CREATE OR REPLACE FUNCTION worker.publish_data_map(target_name text, new_tables jsonb) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM set_config('synchronous_commit', 'local', true);
+    INSERT INTO ledger.data_map AS m SELECT t.name, new_tables FROM ledger.target t WHERE t.name = target_name
+    ON CONFLICT (target) DO UPDATE SET tables = excluded.tables WHERE m.tables <> excluded.tables;
+END
+$$;
+
+-- Returns the tables and the omissions of one target, and the content scans of all.
+CREATE OR REPLACE FUNCTION desk.data_map(target_name text) RETURNS jsonb
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT jsonb_build_object(
+        'tables', coalesce((SELECT m.tables FROM ledger.data_map m WHERE m.target = target_name), '[]'),
+        'omissions', ARRAY(SELECT jsonb_build_object('about', o.name, 'accepted', o.accepted)
+                           FROM ledger.omission o WHERE o.target = target_name ORDER BY o.accepted IS NOT NULL, o.name),
+        'scans', shared.content_scans())
+$$;
+
+-- Lets a request finish that only omissions block. Its evidence and its outcome then state them. Does nothing to any
+-- other request.
+CREATE OR REPLACE FUNCTION desk.finish_with_omissions(request_id uuid, actor text) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM ledger.require_quorum_commit();
+    PERFORM FROM ledger.request r WHERE r.id = request_id AND r.blocked_by_omission FOR UPDATE;
+    IF FOUND THEN
+        PERFORM ledger.complete_requests(ARRAY[request_id], despite_omissions => true);
+        PERFORM ledger.append_audit_entry(request_id, actor, '{"act": "finish-with-omissions"}');
+    END IF;
+END
+$$;

@@ -15,6 +15,7 @@
 --                    (`work_due`), and any failed or delayed email, export expiry (`fetch_by`) and `targets` concerned
 --   counts           the number of tasks of every kind; `manual_tasks` has that of each manual target
 --   due_holds        the number of legal holds that are due for review
+--   scan_findings    the targets in which a content scan has found erased data subjects
 --   undecided_holds  the released holds whose retained data awaits a decision
 --   troubles         the blockers that only an administrator can fix
 CREATE OR REPLACE FUNCTION desk.task_page(task_kinds text[], after_time timestamptz, after_id uuid, max_rows integer, max_count integer) RETURNS jsonb
@@ -43,6 +44,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
                 SELECT least(count(*), max_count) FROM ledger.list_tasks(ARRAY[kinds.task], '-infinity', '00000000-0000-0000-0000-000000000000', max_count)))
             FROM unnest(ARRAY['approve', 'nobody-found', 'carry-out', 'hand-over', 'file-again', 'acknowledge', 'respond', 'on-hold', 'manual']) kinds (task)),
         'due_holds', ledger.count_due_holds(),
+        'scan_findings', ARRAY(SELECT DISTINCT f.target FROM ledger.scan_finding f WHERE f.kind = 'erased-subjects' AND f.dismissed_by IS NULL ORDER BY 1),
         'undecided_holds', ARRAY(SELECT h.id FROM ledger.legal_hold h WHERE h.awaits_decision ORDER BY h.released_at LIMIT max_rows),
         'manual_tasks', ledger.count_tasks(max_count),
         'troubles', ledger.list_blockers(max_count))

@@ -24,3 +24,8 @@ CREATE TABLE ledger.scan_finding (
     dismissed_by text,
     PRIMARY KEY (target, kind, table_name, column_name)
 );
+
+CREATE TABLE ledger.data_map (
+    target text PRIMARY KEY REFERENCES ledger.target ON DELETE CASCADE,
+    tables jsonb NOT NULL
+);
