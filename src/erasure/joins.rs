@@ -179,7 +179,7 @@ fn source_rules(graph: &RuleGraph<'_>, index: usize, table: u32) -> Result<Vec<u
 }
 
 /// Returns the column pairs of a `follow`: those of the foreign key that has exactly these columns,
-/// or else the single column paired with the other table's primary key, provided that no key
+/// or else the single column paired with the other table's key, provided that no key
 /// contradicts that.
 fn resolve_column_pairs(
     graph: &RuleGraph<'_>,
@@ -200,9 +200,10 @@ fn resolve_column_pairs(
     let exact = keys_to_followed()
         .find(|key| key.columns.iter().collect::<BTreeSet<_>>() == follow_columns);
     if let Some(key) = exact {
+        check_parent_key(listed.rule, key)?;
         return Ok(key.pairs().map(|(a, b)| (a.clone(), b.clone())).collect());
     }
-    if let ([column], Some([id])) = (columns, graph.primary_key(followed_table)) {
+    if let ([column], Some([id])) = (columns, graph.parent_key(listed.rule, followed_table)) {
         let pairs = vec![((*column).clone(), id.clone())];
         if keys_to_followed().any(|key| key.pairs().any(|pair| pair == (*column, id))) {
             return Ok(pairs);
@@ -236,14 +237,51 @@ fn resolve_column_pairs(
             graph.table_name(key.parent)
         ),
         (None, None) => format!(
-            "failed to determine which column of {followed} is referenced by {table}.{column}: declare a foreign key, or give {followed} \
-             a single-column primary key"
+            "failed to determine which column of {followed} is referenced by {table}.{column}: set parentKey, or declare a \
+             foreign key"
         ),
     };
     Err(JoinError {
         message,
         contradicting_rules: Vec::from_iter((!keys.is_empty()).then_some(index)),
     })
+}
+
+/// Rejects a `parentKey` that differs from the foreign key of the same column.
+fn check_parent_key(rule: &TableErasure, key: &ForeignKey<'_>) -> Result<(), JoinError> {
+    if rule.parent_key.is_none() || rule.parent_key.as_slice() == key.referenced {
+        return Ok(());
+    }
+    Err(JoinError::new(format!(
+        "parentKey in the rule for {} contradicts the foreign key to {} ({}): remove parentKey",
+        rule.table,
+        key.constraint.parent_name,
+        key.referenced.join(", ")
+    )))
+}
+
+/// Rejects a `parentKey` whose value the rows of several data subjects could have. `is_unique` takes the index of a rule, and a
+/// column of its table.
+pub fn check_unique_parent_keys(
+    graph: &RuleGraph<'_>,
+    is_unique: impl Fn(usize, &String) -> bool,
+) -> Result<(), JoinError> {
+    for (table, column) in graph
+        .rules
+        .iter()
+        .filter_map(|listed| listed.rule.parent_column())
+    {
+        let mut rules = graph
+            .table_by_name(table)
+            .into_iter()
+            .flat_map(|table| graph.rules_of(table));
+        if !rules.any(|(index, _)| is_unique(index, column)) {
+            return Err(JoinError::new(format!(
+                "{table} has no unique column {column}, so the rule could match rows of other data subjects: correct parentKey, or create a unique index on that column"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Sorts the rule indexes topologically, so that each rule comes after its dependencies. Omits

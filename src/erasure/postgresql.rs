@@ -514,7 +514,11 @@ async fn begin_and_read_catalog(
         .iter()
         .flat_map(|r| {
             let matched = r.columns.keys().chain(r.only.keys());
-            matched.chain(r.follow.keys()).chain(&r.clear_columns)
+            matched
+                .chain(r.follow.keys())
+                .chain(&r.clear_columns)
+                .chain(&r.parent_key)
+                .chain(r.referenced_by.keys())
         })
         .map(String::as_str)
         .collect();

@@ -207,10 +207,11 @@ impl<'a> Reach<'a> {
                 && rule.columns.keys().eq(BTreeSet::from_iter(referenced))
         };
         self.cascades.iter().all(|key| key.child != table)
-            && self
-                .graph
-                .own_rules_of(table)
-                .all(|(_, rule)| is_identifier(rule) || self.keeps_link_within(table, rule, depth))
+            && self.graph.own_rules_of(table).all(|(_, rule)| {
+                is_identifier(rule)
+                    || self.keeps_link_within(table, rule, depth)
+                        && !rule.clear_columns.iter().any(|c| referenced.contains(c))
+            })
     }
 
     fn keeps_link_within(&self, table: u32, rule: &TableErasure, depth: usize) -> bool {
@@ -227,7 +228,7 @@ impl<'a> Reach<'a> {
                     .find(|key| key.parent == parent && key.columns.contains(column));
                 let referenced = key
                     .map(|key| key.referenced)
-                    .or(self.graph.primary_key(parent));
+                    .or(self.graph.parent_key(rule, parent));
                 self.keeps_key_within(parent, referenced.unwrap_or_default(), depth - 1)
                     && !key.is_some_and(|key| self.unlinks(key))
             })
@@ -290,11 +291,13 @@ fn selects_all_rows_of(rule: &TableErasure, other: &TableErasure) -> bool {
         &rule.compare,
         &rule.follow,
         &rule.referenced_by,
+        &rule.parent_key,
     ) == (
         &other.columns,
         &other.compare,
         &other.follow,
         &other.referenced_by,
+        &other.parent_key,
     ) && (rule.only.is_empty() || rule.only == other.only)
 }
 

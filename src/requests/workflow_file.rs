@@ -154,7 +154,7 @@ struct V2Section {
     targets: Vec<Target>,
 }
 
-/// Like [`V2_KEY`], for a workflow with a data map, a content scan or a large set of rules.
+/// Like [`V2_KEY`], for a workflow with a data map, a content scan, a `parentKey` or a large set of rules.
 pub const V3_KEY: &str = "v3";
 /// Longer target lists are compressed, because a ConfigMap holds only 1 MiB.
 const MAX_PLAIN_TARGETS_BYTES: usize = 64 << 10;
@@ -382,6 +382,10 @@ impl Target {
         self.system.data_map().is_some()
             || self.system.content_scan().is_some()
             || self.table_rules().len() > RulesFile::MAX_INLINE_RULES
+            || self
+                .table_rules()
+                .iter()
+                .any(|rule| rule.parent_key.is_some())
     }
 
     /// Returns a digest of the target's rules (which select a data subject's data) and of the

@@ -66,11 +66,17 @@ pub struct TableErasure {
 
     /// Selects rows that a data subject's rows in another table point to. Each entry maps a foreign key column to the table that contains
     /// the column. For example, in a rule for `address`, `{address_id: customer}` selects the address that `customer.address_id` points to.
-    /// The other table (`customer`) must also be listed in `erase`, and the foreign key constraint must exist. A selected row is not erased
+    /// The other table (`customer`) must also be listed in `erase`. Without a foreign key, set `parentKey`. A selected row is not erased
     /// while another data subject's row still points to it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "follow_schema")]
     pub referenced_by: BTreeMap<String, String>,
+
+    /// Column of the parent table whose values the column in `follow` or `referencedBy` holds, if no foreign key declares that. It must have a
+    /// unique index of its own. For `follow`, it defaults to the primary key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 64), regex(pattern = table_name::COLUMN))]
+    pub parent_key: Option<String>,
 
     /// Columns to set to NULL instead of deleting the selected rows. Use this for rows that must be retained, such as orders kept for tax
     /// purposes. If unset, the rows are deleted.
@@ -96,6 +102,15 @@ impl TableErasure {
     /// Returns the tables that `follow` and `referencedBy` name.
     pub fn joined_tables(&self) -> impl Iterator<Item = &String> {
         self.follow.values().chain(self.referenced_by.values())
+    }
+
+    /// Returns the table and the column of `parentKey`.
+    #[must_use]
+    pub fn parent_column(&self) -> Option<(&String, &String)> {
+        Some((
+            self.follow.values().next().unwrap_or(&self.table),
+            self.parent_key.as_ref()?,
+        ))
     }
 
     /// Returns whether the rule is restricted to one data subject's rows. An unrestricted rule

@@ -139,7 +139,9 @@ impl<'a> PathBuilder<'a, '_> {
             None => self.join(
                 std::slice::from_ref(column),
                 parent,
-                graph.primary_key(parent).filter(|key| key.len() == 1)?,
+                graph
+                    .parent_key(rule, parent)
+                    .filter(|key| key.len() == 1)?,
                 depth,
             ),
         }

@@ -65,7 +65,7 @@ fn have_separate_sequences(
 }
 
 /// Checks a `follow` of the rule at index `rule`. It compares `column`, which has no foreign key,
-/// with the primary key `id` of the followed table.
+/// with the key `id` of the followed table.
 pub(super) fn check_undeclared_join(
     graph: &RuleGraph<'_>,
     rule: usize,
@@ -105,12 +105,15 @@ pub(super) fn check_undeclared_join(
         .iter()
         .any(|k| k.referenced == std::slice::from_ref(column.name));
     let uses_foreign_keys = !incoming.is_empty() || !graph.outgoing(column.table).is_empty();
-    let is_own_key = referenced_alone
-        || have_separate_sequences(graph, column, id)
+    let resembles_own_key = referenced_alone
         || (is_primary_key(graph, column)
             && (uses_foreign_keys || is_named_after(column.name, table)))
         || (uses_foreign_keys && is_surrogate_in_primary_key(graph, column));
-    if is_own_key {
+    let is_explicit = graph
+        .rules
+        .get(rule)
+        .is_some_and(|listed| listed.rule.parent_key.is_some());
+    if have_separate_sequences(graph, column, id) || resembles_own_key && !is_explicit {
         return Err(contradiction(format!(
             "{comparison}: {} is the key of {table} itself. Use `follow` on the column that refers to {followed}. If the two tables do \
              share their key, declare a foreign key between them",

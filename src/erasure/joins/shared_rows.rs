@@ -2,11 +2,14 @@
 //! rows that a data subject's rows point to, such as the address that a customer refers to.
 //!
 //! Several data subjects can share such a row, so a rule skips it while it is referenced by any row
-//! that is not being erased. Only foreign keys reveal all referencing tables, which is why
-//! `referencedBy` requires one. Performs no I/O.
+//! that is not being erased. The referencing tables are those with a foreign key, and those that
+//! a rule with `parentKey` names. Performs no I/O.
 
-use super::{Exclusions, Join, JoinError, RuleJoins, columns_by_table, source_rules};
+use super::{
+    Exclusions, Join, JoinError, RuleJoins, check_parent_key, columns_by_table, source_rules,
+};
 use crate::rule_graph::{ForeignKey, ReadAccess, RuleGraph, TableRule, reachable};
+use domicile_api::rights_targets::TableErasure;
 
 /// A foreign key by which other rows can share a parent row.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +30,18 @@ fn parent_child_pairs(key: &ForeignKey<'_>) -> Vec<(String, String)> {
     pairs
         .map(|(child, parent)| (parent.clone(), child.clone()))
         .collect()
+}
+
+/// Returns the referencing table and the column pair of a `referencedBy` rule that needs no foreign key.
+fn undeclared_reference(
+    graph: &RuleGraph<'_>,
+    rule: &TableErasure,
+) -> Option<(u32, Vec<(String, String)>)> {
+    let (column, child) = rule.referenced_by.first_key_value()?;
+    let (child, key) = (graph.table_by_name(child)?, rule.parent_key.clone()?);
+    let is_free =
+        !graph.is_foreign_key_column(child, column) && !graph.is_auto_increment(child, column);
+    (is_free && rule.referenced_by.len() == 1).then(|| (child, vec![(key, column.clone())]))
 }
 
 /// Resolves the joins of a rule's `referencedBy`.
@@ -56,6 +71,13 @@ pub(super) fn referenced_by_joins(
                  {child} refers to may belong to another data subject. Remove one of the two rules"
             )));
         }
+        if let Some((_, column_pairs)) = undeclared_reference(graph, listed.rule) {
+            joins.push(Join {
+                rules: source_rules(graph, index, table)?,
+                column_pairs,
+            });
+            continue;
+        }
         let keys = || {
             graph
                 .incoming(listed.table)
@@ -69,7 +91,7 @@ pub(super) fn referenced_by_joins(
                 .collect();
             let remedy = match existing_keys.as_slice() {
                 [] => {
-                    "add that foreign key, or use `follow` if the key points in the other direction"
+                    "add that foreign key, set parentKey if the column has none, or use `follow` if the key points in the other direction"
                         .to_owned()
                 }
                 existing_keys => format!(
@@ -82,6 +104,7 @@ pub(super) fn referenced_by_joins(
                 column_names.join(", ")
             )));
         };
+        check_parent_key(listed.rule, key)?;
         joins.push(Join {
             rules: source_rules(graph, index, table)?,
             column_pairs: parent_child_pairs(key),
@@ -106,6 +129,11 @@ pub(super) fn add_exclusions(
                 .flat_map(RuleJoins::dependencies)
         };
         let mut exclusions = Exclusions::default();
+        let mut references = Vec::from_iter(
+            graph
+                .rules_of(listed.table)
+                .filter_map(|(_, rule)| undeclared_reference(graph, rule)),
+        );
         for key in graph.incoming(listed.table) {
             if is_dependent(graph, key) {
                 continue;
@@ -119,15 +147,16 @@ pub(super) fn add_exclusions(
                     graph.grantor.choose_remedy("GRANT SELECT on those columns")
                 )));
             }
+            references.push((key.child, parent_child_pairs(key)));
+        }
+        for (table, column_pairs) in references {
             // A rule that depends on this one cannot be evaluated first. Its rows count as sharing,
             // which erases less.
-            let own_rules = graph
-                .own_rules_of(key.child)
-                .map(|(rule_index, _)| rule_index);
+            let own_rules = graph.own_rules_of(table).map(|(rule_index, _)| rule_index);
             exclusions.referrers.push(Referrer {
-                table: key.child,
-                name: name.to_owned(),
-                column_pairs: parent_child_pairs(key),
+                table,
+                name: graph.table_name(table).to_owned(),
+                column_pairs,
                 own_rules: own_rules
                     .filter(|rule_index| !reachable(*rule_index, dependencies).contains(&index))
                     .collect(),

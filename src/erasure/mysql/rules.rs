@@ -100,7 +100,16 @@ pub fn resolve_rules(
             .ok_or_else(|| missing_table_error(&name))?;
         resolved_rules.push(resolve_rule(rule, table, &name)?);
     }
-    let resolved_joins = joins::resolve(&rule_graph(rules, catalog, database))?;
+    let graph = rule_graph(rules, catalog, database);
+    let resolved_joins = joins::resolve(&graph)?;
+    joins::check_unique_parent_keys(&graph, |index, name| {
+        let table = rules
+            .get(index)
+            .and_then(|rule| catalog.tables.get(&qualified_name(&rule.table, database)));
+        table
+            .and_then(|table| table.columns.get(name))
+            .is_some_and(|column| column.unique)
+    })?;
     for (rule, joins) in resolved_rules.iter_mut().zip(resolved_joins) {
         rule.set_joins(joins);
     }

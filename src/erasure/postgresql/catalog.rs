@@ -55,6 +55,8 @@ pub struct CatalogColumn {
     /// an outdated sort order.
     pub collation_changed: bool,
     pub not_null: bool,
+    /// Whether the column has a unique index of its own.
+    pub unique: bool,
     /// Whether this is a generated column.
     pub generated: bool,
     /// Whether the worker's role has `SELECT` on the column.
@@ -116,7 +118,7 @@ pub const TABLES_SQL: &str = "SELECT w.n::pg_catalog.int4, c.oid, c.relkind::pg_
 ///
 /// OID 100 is the default collation. For character types, `atttypmod` is the maximum length plus 4.
 pub const COLUMNS_SQL: &str = "WITH RECURSIVE seen AS ( \
-       SELECT a.attrelid, a.attname, a.attnotnull, a.attgenerated, a.atttypid, a.atttypmod, a.attcollation, \
+       SELECT a.attrelid, a.attnum, a.attname, a.attnotnull, a.attgenerated, a.atttypid, a.atttypmod, a.attcollation, \
          pg_catalog.has_column_privilege(a.attrelid, a.attnum, 'SELECT') AS may_select, \
          pg_catalog.has_column_privilege(a.attrelid, a.attnum, 'UPDATE') AS may_update \
        FROM (SELECT DISTINCT c.oid FROM unnest($1::pg_catalog.text[], $2::pg_catalog.text[]) AS w(s, t) \
@@ -143,7 +145,9 @@ pub const COLUMNS_SQL: &str = "WITH RECURSIVE seen AS ( \
            FROM pg_catalog.pg_collation AS l WHERE l.oid OPERATOR(pg_catalog.=) c.attcollation) END, false), \
        CASE WHEN t.typtype::pg_catalog.text OPERATOR(pg_catalog.=) 'e' THEN \
          ARRAY(SELECT e.enumlabel::pg_catalog.text FROM pg_catalog.pg_enum AS e \
-           WHERE e.enumtypid OPERATOR(pg_catalog.=) t.oid ORDER BY e.enumsortorder) END \
+           WHERE e.enumtypid OPERATOR(pg_catalog.=) t.oid ORDER BY e.enumsortorder) END, \
+       EXISTS (SELECT FROM pg_catalog.pg_index AS i WHERE i.indrelid OPERATOR(pg_catalog.=) c.attrelid AND i.indisunique AND i.indisvalid \
+         AND i.indpred IS NULL AND i.indnkeyatts OPERATOR(pg_catalog.=) 1 AND i.indkey[0] OPERATOR(pg_catalog.=) c.attnum OFFSET 0) \
      FROM seen AS c JOIN base AS b ON b.domain OPERATOR(pg_catalog.=) c.atttypid \
      JOIN pg_catalog.pg_type AS t ON t.oid OPERATOR(pg_catalog.=) b.oid AND t.typtype::pg_catalog.text OPERATOR(pg_catalog.<>) 'd' \
      JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) t.typnamespace";
@@ -197,6 +201,7 @@ impl Catalog {
                 collation: row.try_get(9)?,
                 collation_changed: row.try_get(10)?,
                 enum_labels: row.try_get(11)?,
+                unique: row.try_get(12)?,
             };
             let table_columns = by_oid.entry(row.try_get(0)?).or_default();
             table_columns.insert(row.try_get(1)?, column);

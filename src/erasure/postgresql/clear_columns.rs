@@ -72,8 +72,8 @@ enum Replacement {
     Text(String),
     /// A literal, and the built-in type that it is cast to.
     Literal(String, &'static str),
-    /// A label of the column's enum type.
-    EnumLabel(String),
+    /// A literal that the column prints as it is written.
+    Untyped(String),
 }
 
 impl ClearedColumn {
@@ -116,13 +116,13 @@ impl ClearedColumn {
         })
     }
 
-    /// Sets an enum column to one of its labels.
+    /// Sets an enum column to one of its labels, or a `json` or array column to `{}`.
     #[must_use]
-    pub fn enum_label(column: &str, label: &str) -> Self {
+    pub fn untyped(column: &str, label: &str) -> Self {
         Self {
             column: column.to_owned(),
             overwrites_null: false,
-            replacement: Replacement::EnumLabel(label.to_owned()),
+            replacement: Replacement::Untyped(label.to_owned()),
         }
     }
 
@@ -139,7 +139,7 @@ impl ClearedColumn {
             Replacement::Null => "NULL".into(),
             Replacement::Literal(text, ty) => format!("{}::pg_catalog.{ty}", escape_literal(text)),
             // No cast: naming the type would require USAGE on its schema.
-            Replacement::EnumLabel(label) => escape_literal(label),
+            Replacement::Untyped(label) => escape_literal(label),
             Replacement::Text(text) => {
                 let random = format!(
                     " || pg_catalog.right(pg_catalog.replace(pg_catalog.gen_random_uuid()::pg_catalog.text, '-', ''), \
@@ -165,7 +165,7 @@ impl ClearedColumn {
             }
             // Compared as text, because PostgreSQL has no equality operator for a domain over an
             // enum.
-            Replacement::EnumLabel(_) => {
+            Replacement::Untyped(_) => {
                 format!("{text} OPERATOR(pg_catalog.<>) {}", self.value_sql())
             }
             Replacement::Text(replacement) if replacement.contains(RANDOM_PLACEHOLDER) => {

@@ -146,12 +146,31 @@ fn add_joins(
         graph.grantor = table.grantor;
     }
     let resolved = joins::resolve(&graph)?;
+    joins::check_unique_parent_keys(&graph, |index, name| {
+        catalog
+            .tables
+            .get(&index)
+            .and_then(|table| table.columns.get(name))
+            .is_some_and(|column| column.unique)
+    })?;
     let oids: Vec<u32> = rules.iter().map(|rule| rule.oid).collect();
     for (index, ((rule, spec), joins)) in rules.iter_mut().zip(specs).zip(resolved).enumerate() {
         rule.set_joins(&graph, &oids, joins);
         let Some(table) = catalog.tables.get(&index) else {
             continue;
         };
+        let referencing = rule
+            .joins
+            .last()
+            .and_then(|join| catalog.tables.get(join.rules.first()?));
+        for ((column, name), child) in spec
+            .referenced_by
+            .iter()
+            .zip(referencing)
+            .filter(|_| spec.parent_key.is_some())
+        {
+            readable_column(name, child, column)?;
+        }
         let pairs = rule
             .joins
             .iter_mut()
@@ -432,7 +451,12 @@ fn resolve_cleared_column(
     };
     if let Some(labels) = &definition.enum_labels {
         check_enum_label(name, column, replacement, labels)?;
-        return Ok(ClearedColumn::enum_label(column, replacement));
+        return Ok(ClearedColumn::untyped(column, replacement));
+    }
+    if replacement == "{}"
+        && (definition.type_name == "json" || definition.type_name.starts_with('_'))
+    {
+        return Ok(ClearedColumn::untyped(column, replacement));
     }
     let column_type = MatchableType::from_type_name(&definition.type_schema, &definition.type_name);
     if column_type.is_some_and(|column_type| column_type.is_text()) {
@@ -456,7 +480,8 @@ fn resolve_cleared_column(
     literal.ok_or_else(|| {
         refused_error(format!(
             "the clearWith value is not supported for {name}.{column}, which is of type {}: {{random}} requires a text column, and \
-             constants are supported for text, numeric, date, time, boolean, enum, uuid and jsonb columns",
+             constants are supported for text, numeric, date, time, boolean, enum, uuid and jsonb columns. A json or array column \
+             accepts {{}}",
             definition.type_name
         ))
     })

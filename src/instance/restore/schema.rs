@@ -44,16 +44,21 @@ pub fn rule_columns(rule: &TableErasure) -> impl Iterator<Item = &String> {
         .chain(&rule.clear_columns)
 }
 
-/// Returns the columns in a rule's `referencedBy` that the backup lacks, as `TABLE.COLUMN`.
+/// Returns the columns in a rule's `referencedBy` and `parentKey` that the backup lacks, as `TABLE.COLUMN`.
 pub fn missing_references<'a>(
     rule: &'a TableErasure,
     tables: &'a RestoredTables,
 ) -> impl Iterator<Item = String> {
-    let missing = rule.referenced_by.iter().filter(|(column, table)| {
-        tables
-            .get(&split_name(table))
-            .is_some_and(|t| !t.columns.contains(*column))
-    });
+    let parent_key = rule.parent_column().map(|(table, column)| (column, table));
+    let missing = rule
+        .referenced_by
+        .iter()
+        .chain(parent_key)
+        .filter(|(column, table)| {
+            tables
+                .get(&split_name(table))
+                .is_some_and(|t| !t.columns.contains(*column))
+        });
     missing.map(|(column, table)| format!("{table}.{column}"))
 }
 
@@ -94,6 +99,12 @@ pub fn prune_rules(mut rules: Vec<TableErasure>, tables: &RestoredTables) -> Vec
         for rule in &mut rules {
             rule.follow
                 .retain(|_, parent| listed.contains(&split_name(parent)));
+        }
+        for rule in rules
+            .iter_mut()
+            .filter(|rule| rule.joined_tables().next().is_none())
+        {
+            rule.parent_key = None;
         }
         let previous_count = rules.len();
         rules.retain(|rule| {
@@ -170,6 +181,12 @@ pub fn apply_renames(
                 .map(|(name, value)| (former_column(name), value))
                 .collect()
         };
+        rule.parent_key = rule.parent_column().map(|(table, key)| {
+            renamed
+                .get(&format!("{table}.{key}"))
+                .unwrap_or(key)
+                .clone()
+        });
         rule.columns = rename_keys(rule.columns);
         rule.only = rename_keys(rule.only);
         rule.clear_with = rename_keys(rule.clear_with);

@@ -105,6 +105,11 @@ pub(super) fn check_sql_rules(spec: &RightsWorkflowSpec, target: &Target) -> Vec
             Some(to) => Err(anyhow::anyhow!(
                 "it refers to table {to}, which has no rule in this target. Add a rule for {to} under erase, or correct follow or referencedBy"
             )),
+            None if rule.parent_key.is_some() && rule.joined_tables().count() != 1 => {
+                Err(anyhow::anyhow!(
+                    "parentKey applies to exactly one column in follow or referencedBy: remove it, or split the rule"
+                ))
+            }
             None => check_declared(spec, rule.columns.values()),
         };
         add(

@@ -37,6 +37,7 @@ fn column(kind: ColumnType, type_name: &str) -> ColumnInfo {
         generated: false,
         in_primary_key: false,
         indexed: false,
+        unique: false,
     }
 }
 

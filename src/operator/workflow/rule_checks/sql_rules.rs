@@ -78,6 +78,7 @@ impl<'a> SqlRules<'a> {
                     .chain(rule.follow.keys());
                 if own.any(|c| is_column(&rule.table, c))
                     || rule.referenced_by.iter().any(|(c, t)| is_column(t, c))
+                    || rule.parent_column().is_some_and(|(t, c)| is_column(t, c))
                 {
                     return Some(format!(
                         "the {list} rule for table {} in target {name}",
