@@ -1,28 +1,32 @@
-//! `kubectl domicile discover`: drafts erasure rules from the catalog of a SQL database,
+//! `kubectl domicile discover`: drafts or updates the erasure rules and the data map of a SQL database,
 //! checks existing rules for drift, or counts the rows that they would change. It never writes to
 //! the database or to the cluster.
 //!
 //! - `database`: connects to a store (a replicated PostgreSQL cluster) or to a URL
 //! - `manifests`: finds a database's targets in a manifest file
 //! - `render`: formats the results
+//! - `update`: edits a manifest
 
 mod database;
 mod manifests;
 mod render;
+mod update;
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 
-use self::database::{Database, DatabaseArgs};
+use self::database::{Database, DatabaseArgs, add_ca_hint};
 use self::manifests::DeclaredTarget;
 use super::errors::format_error;
 use super::explain::read_manifests;
 use super::identifier_args::read_identifiers;
 use super::output::print_text;
 use super::terminal_text::TerminalText;
-use domicile_erasure::{Subject, discovery};
+use domicile_erasure::Subject;
+use domicile_erasure::discovery::{Draft, DraftOptions};
 use domicile_requests::model::{Finding, Severity};
 
 /// The exit status if a check finds drift, or a dry run finds that the erasure would fail.
@@ -32,8 +36,25 @@ const EXIT_RULES_INCOMPLETE: u8 = 3;
 #[derive(Debug, clap::Args)]
 pub struct DiscoverCommand {
     /// Table with one row for each data subject, such as `users`, from which the draft starts. If omitted, the command suggests tables.
-    #[arg(long, value_name = "TABLE", conflicts_with_all = ["manifests", "target", "identifier"])]
+    #[arg(long, value_name = "TABLE", conflicts_with_all = ["check", "dry_run", "identifier"])]
     subject: Option<String>,
+
+    /// Add proposals for new tables and columns to FILE, and set the digest in its `rulesFrom`. With `-`, read standard input and print the result.
+    #[arg(
+        long,
+        value_name = "FILE",
+        group = "manifests",
+        conflicts_with = "identifier"
+    )]
+    update: Option<PathBuf>,
+
+    /// Write the proposed answer to every question as active YAML instead of a comment. Review the result: a wrong rule erases other people's data.
+    #[arg(long, conflicts_with_all = ["check", "dry_run"])]
+    accept_all: bool,
+
+    /// Read the first rows of each table to find links and personal data. The rows reach this machine, so it must be in a permitted region.
+    #[arg(long, conflicts_with_all = ["check", "dry_run"])]
+    sample: bool,
     /// Compare the RightsWorkflows in FILE (`-` for standard input) with the database, and exit with status 3 on drift.
     #[arg(
         long,
@@ -76,22 +97,67 @@ impl DiscoverCommand {
 
     async fn run(&self) -> anyhow::Result<ExitCode> {
         self.database.validate()?;
-        match (&self.check, &self.dry_run) {
-            (Some(path), _) => self.check_drift(path).await,
-            (None, Some(path)) => self.count_rows(path).await,
-            (None, None) => self.print_draft().await,
+        match (&self.check, &self.dry_run, &self.update) {
+            (Some(path), ..) => self.check_drift(path).await,
+            (_, Some(path), _) => self.count_rows(path).await,
+            (.., Some(path)) => self.update_file(path).await,
+            _ => self.print_draft().await,
         }
+    }
+
+    async fn draft(
+        &self,
+        database: &Database<'_>,
+        target: Option<&DeclaredTarget>,
+    ) -> anyhow::Result<Draft> {
+        let options = DraftOptions {
+            subject: self.subject.as_deref(),
+            existing: target.map(|target| (target.context(), &target.identifiers[..])),
+            accepts_all: self.accept_all,
+            samples_rows: self.sample,
+        };
+        database
+            .inspect(async |address| Ok(address.draft(options).await))
+            .await?
+            .map_err(|error| add_ca_hint(&error.to_string()))
+    }
+
+    async fn update_file(&self, path: &Path) -> anyhow::Result<ExitCode> {
+        let text = read_manifests(path)?;
+        let [target] = &mut self.parse_targets(&text, path)?[..] else {
+            bail!("--update needs exactly one target; select it with --target")
+        };
+        target.reject_unknown_fields()?;
+        target.load_rules()?;
+        let database = self.database.locate().await?;
+        ensure_same_engine(&database, target)?;
+        let draft = self.draft(&database, Some(target)).await?;
+        let updated = update::apply(&text, target, &draft, self.rules_file.is_none())
+            .and_then(|files| manifests::parse_targets(&files.0).map(|_| files));
+        let (text, rules) =
+            updated.with_context(|| format!("failed to update {}", path.display()))?;
+        for (path, content) in self
+            .rules_file
+            .as_deref()
+            .zip(rules)
+            .into_iter()
+            .chain([(path, text)])
+        {
+            replace_file(path, &content)
+                .with_context(|| format!("failed to write {}", path.display()))?;
+        }
+        eprintln!(
+            "Proposed rules: {}. Proposed data map entries: {}. Open decisions (DECIDE): {}.",
+            draft.erase.len(),
+            draft.data_map.len(),
+            draft.decisions()
+        );
+        Ok(ExitCode::SUCCESS)
     }
 
     async fn print_draft(&self) -> anyhow::Result<ExitCode> {
         let database = self.database.locate().await?;
-        let target = manifests::resolve(&serde_json::from_value(
-            serde_json::json!({"name": "app", "type": "PostgreSQL", "postgresql": {}}),
-        )?)?;
-        let schema = database
-            .inspect(async |address| address.connector(&target).read_schema().await)
-            .await?;
-        let draft = discovery::draft(&schema, self.subject.as_deref())?;
+        let draft = self.draft(&database, None).await?;
         print_text(&draft.to_yaml(&database.workflow_settings()))?;
         eprintln!(
             "Active rules: {}. Open decisions (DECIDE): {}. Review the draft before you apply it.",
@@ -102,7 +168,7 @@ impl DiscoverCommand {
     }
 
     async fn check_drift(&self, path: &Path) -> anyhow::Result<ExitCode> {
-        let mut targets = self.read_targets(path)?;
+        let mut targets = self.parse_targets(&read_manifests(path)?, path)?;
         let database = self.database.locate().await?;
         let mut status = ExitCode::SUCCESS;
         for target in &mut targets {
@@ -122,7 +188,7 @@ impl DiscoverCommand {
             path.as_os_str() != "-" || self.identifier.iter().all(|i| i.contains('=')),
             "standard input cannot supply both the manifests and an identifier; pass a file to --dry-run"
         );
-        let mut targets = self.read_targets(path)?;
+        let mut targets = self.parse_targets(&read_manifests(path)?, path)?;
         for target in &mut targets {
             target.reject_unknown_fields()?;
             target.load_rules()?;
@@ -151,8 +217,8 @@ impl DiscoverCommand {
         Ok(status)
     }
 
-    fn read_targets(&self, path: &Path) -> anyhow::Result<Vec<DeclaredTarget>> {
-        let targets = manifests::parse_targets(&read_manifests(path)?)
+    fn parse_targets(&self, text: &str, path: &Path) -> anyhow::Result<Vec<DeclaredTarget>> {
+        let targets = manifests::parse_targets(text)
             .with_context(|| format!("failed to parse {}", path.display()))?;
         let mut targets = manifests::select_targets(
             targets,
@@ -177,15 +243,34 @@ impl DiscoverCommand {
     }
 }
 
+fn ensure_same_engine(database: &Database<'_>, target: &DeclaredTarget) -> anyhow::Result<()> {
+    ensure!(
+        database.is_mysql() == target.spec.mysql.is_some(),
+        "the URL is for another type of database than the target"
+    );
+    Ok(())
+}
+
+/// Replaces a file in one step, so that a full disk cannot lose the user's rules. `-` is standard output.
+fn replace_file(path: &Path, content: &str) -> anyhow::Result<()> {
+    if path.as_os_str() == "-" {
+        return print_text(content);
+    }
+    let path = path.canonicalize()?;
+    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
+    file.write_all(content.as_bytes())?;
+    file.as_file()
+        .set_permissions(path.metadata()?.permissions())?;
+    file.persist(&path)?;
+    Ok(())
+}
+
 /// Returns the findings that need attention, the most severe first.
 async fn check_target(
     database: &Database<'_>,
     target: &mut DeclaredTarget,
 ) -> anyhow::Result<Vec<Finding>> {
-    ensure!(
-        database.is_mysql() == target.spec.mysql.is_some(),
-        "the URL is for another type of database than the target"
-    );
+    ensure_same_engine(database, target)?;
     let mut findings = Vec::new();
     match target.load_rules() {
         Ok(()) => {

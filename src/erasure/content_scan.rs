@@ -167,6 +167,8 @@ struct AccountRange {
     identifiers: Vec<(u64, u64)>,
     /// Erased identifiers, with the time of their account's sign-up in seconds.
     sign_ups: Vec<(KeyedHash, f64)>,
+    /// Like `identifiers`, for the accounts that have an erased one.
+    returning: Vec<(KeyedHash, (u64, u64))>,
 }
 
 /// Returns an error that ends the scan, instead of skipping one table.
@@ -285,22 +287,19 @@ impl<'a> Scan<'a> {
                         .iter()
                         .filter_map(|hash| Some((*hash, time.parse().ok()?)));
                     range.sign_ups.extend(sign_ups);
-                    // An anonymized account is not a current data subject.
-                    let current = found
-                        .tokens
-                        .iter()
-                        .filter(|_| holds_subjects && found.erased.is_empty());
-                    range.identifiers.extend(current.map(|token| (*token, tag)));
+                    for token in found.tokens.iter().filter(|_| holds_subjects) {
+                        match found.erased.first() {
+                            Some(hash) => range.returning.push((*hash, (*token, tag))),
+                            None => range.identifiers.push((*token, tag)),
+                        }
+                    }
                 }
             };
             let range;
             (range, next) = ranges
                 .read(&mut *self.reader, &expressions, &cursor, visit)
                 .await?;
-            let room = MAX_CURRENT_IDENTIFIERS.saturating_sub(self.matcher.current.len());
-            for (token, tag) in range.identifiers.into_iter().take(room) {
-                self.matcher.current.insert(token, tag);
-            }
+
             let erasures = self
                 .ledger
                 .confirm(range.sign_ups.iter().map(|(hash, _)| *hash).collect())
@@ -312,6 +311,16 @@ impl<'a> Scan<'a> {
                     .is_some_and(|e| *at > e.at.as_duration().as_secs_f64())
             });
             self.signed_up_again.extend(later.map(|(hash, _)| *hash));
+            // An anonymized or imported account is not a current data subject.
+            let returned = range
+                .returning
+                .iter()
+                .filter(|(hash, _)| self.signed_up_again.contains(hash))
+                .map(|(_, identifier)| identifier);
+            let room = MAX_CURRENT_IDENTIFIERS.saturating_sub(self.matcher.current.len());
+            for (token, tag) in range.identifiers.iter().chain(returned).take(room) {
+                self.matcher.current.insert(*token, *tag);
+            }
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::connector::rule_error_to_finding;
+use crate::discovery::{self, Draft, DraftError, DraftOptions};
 use crate::dry_run::DryRun;
 use crate::opt_out::SqlOptOuts;
 use crate::target_check::{TargetChecker, TargetContext};
@@ -13,7 +14,7 @@ use crate::{
     apply_retention, withhold,
 };
 use domicile_requests::model::Finding;
-use domicile_requests::workflow_file::Target;
+use domicile_requests::workflow_file::{System, Target};
 use domicile_shared::postgres::PgConnector;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -53,6 +54,25 @@ impl DatabaseAddress {
                 apply_retention(eraser, erase, retain, build)
             }
         }
+    }
+
+    pub async fn draft(&self, options: DraftOptions<'_>) -> Result<Draft, DraftError> {
+        let target = Target {
+            name: String::new(),
+            regions: Vec::new(),
+            settle_seconds: 0,
+            residue_days: None,
+            withhold: Vec::new(),
+            login: Default::default(),
+            system: System::MySql {
+                erase: Vec::new(),
+                opt_out: Vec::new(),
+                retain: Vec::new(),
+                data_map: None,
+                content_scan: None,
+            },
+        };
+        discovery::draft(&*self.connector(&target), options).await
     }
 
     /// Counts the rows that erasing one data subject would change.

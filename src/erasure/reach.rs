@@ -177,6 +177,11 @@ impl<'a> Reach<'a> {
         let searched = listed.filter(|table| self.graph.identifies_subjects(table.oid));
         self.schema
             .find_table(&self.lookup.table)
+            .filter(|table| {
+                self.graph
+                    .own_rules_of(table.oid)
+                    .all(|(_, rule)| rule.follow.is_empty())
+            })
             .or_else(|| searched.min_by_key(|table| !table.holds_people()))
     }
 

@@ -130,6 +130,35 @@ CREATE INDEX contact_by_due ON ledger.contact USING btree (due_at, request);
 CREATE INDEX contact_by_rotation ON ledger.contact USING btree (rotate_at);
 CREATE INDEX contact_by_epoch ON ledger.contact USING btree (epoch, expires_at);
 
+CREATE TABLE ledger.content_scan (
+    target text NOT NULL,
+    -- Whether a user has asked for a scan that has not started.
+    requested boolean NOT NULL DEFAULT false,
+    -- The start of the current scan, or else of the last one.
+    started_at timestamp with time zone,
+    -- The rules digest of that scan.
+    rules text,
+    lease uuid,
+    lease_until timestamp with time zone,
+    -- Null unless a scan has started and not finished.
+    progress jsonb,
+    -- Encrypted, because it holds row keys.
+    checkpoint bytea,
+    error text,
+    finished_at timestamp with time zone,
+    -- The final progress of the last finished scan.
+    result jsonb,
+    PRIMARY KEY (target),
+    FOREIGN KEY (target) REFERENCES ledger.target(name) ON DELETE CASCADE
+);
+
+CREATE TABLE ledger.data_map (
+    target text NOT NULL,
+    tables jsonb NOT NULL,
+    PRIMARY KEY (target),
+    FOREIGN KEY (target) REFERENCES ledger.target(name) ON DELETE CASCADE
+);
+
 CREATE TABLE ledger.erased (
     name text NOT NULL,
     -- The exact hash of a value of the identifier in name.
@@ -426,6 +455,22 @@ CREATE TABLE ledger.revision (
     CHECK (singleton)
 );
 
+CREATE TABLE ledger.scan_finding (
+    target text NOT NULL,
+    kind text NOT NULL,
+    table_name text NOT NULL,
+    column_name text NOT NULL,
+    row_count bigint NOT NULL,
+    requests uuid[] NOT NULL,
+    -- A keyed hash of the set of rows.
+    fingerprint bigint NOT NULL,
+    -- Encrypted with a key that is derived from the hash key.
+    row_keys bytea NOT NULL,
+    dismissed_by text,
+    PRIMARY KEY (target, kind, table_name, column_name),
+    FOREIGN KEY (target) REFERENCES ledger.content_scan(target) ON DELETE CASCADE
+);
+
 CREATE TABLE ledger.schema_version (
     version integer NOT NULL,
     name text NOT NULL,
@@ -585,6 +630,8 @@ CREATE TABLE ledger.target (
     purposes text[] NOT NULL DEFAULT '{}'::text[],
     -- When workers last found a different system under this name. Null if never.
     system_changed_at timestamp with time zone,
+    -- Like rules_before_upgrade, for the findings that version 49 introduced.
+    rules_before_49 text,
     PRIMARY KEY (name),
     CHECK (name <> ''::text)
 );

@@ -14,6 +14,7 @@ mod holds;
 mod lookup;
 mod notices;
 mod resolution;
+mod scan;
 mod stack;
 mod systems;
 

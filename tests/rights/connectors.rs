@@ -3,6 +3,7 @@
 
 mod alternative_identifiers;
 mod data_map;
+mod discover_proposals;
 mod erasure_guards;
 mod foreign_keys;
 pub mod kafka;

@@ -1,150 +1,319 @@
-//! Evaluates discovery on the schemas of real applications, against the answer keys in
-//! `tests/corpus/discovery`. docs/dev/benchmark-methods.md describes the method.
+//! Takes the schemas of real applications from `discover` to a closed deletion request, and then searches the whole
+//! database for the data subject's markers. docs/dev/benchmark-methods.md describes the method.
 
-mod changed_rows;
-
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use domicile::erasure::discovery::{self, Draft, DraftError};
-use domicile::erasure::{Connector as _, PostgreSqlConnector};
+use domicile::requests::model::Identifiers;
 use domicile_test_support::bench_results::{BenchResult, format_table};
-use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio_postgres::Client;
 
-use self::changed_rows::{PersonalTables, erase_first_subject};
-use crate::connectors::postgres::{PostgresFixture, WORKER_ROLE, postgres_with_schema, target};
-use crate::connectors::suite::TEST_LIMITS;
+use crate::connectors::sql_fixture::{SqlFixture, to_settings};
+use crate::connectors::suite::{ExportItem, export_ok, identifiers};
+use crate::verification::deployment::Deployment;
 
-const ANSWER_KEYS: [&str; 5] = [
+const ANSWER_KEYS: [&str; 8] = [
     include_str!("../corpus/discovery/roundcube.yaml"),
     include_str!("../corpus/discovery/mediawiki.yaml"),
     include_str!("../corpus/discovery/oscar.yaml"),
     include_str!("../corpus/discovery/redmine.yaml"),
     include_str!("../corpus/discovery/synapse.yaml"),
+    include_str!("../corpus/discovery/keycloak.yaml"),
+    include_str!("../corpus/discovery/pretalx.yaml"),
+    include_str!("../corpus/discovery/zabbix.yaml"),
 ];
+const SUBJECT: i32 = 7;
+const MIN_ERASED: f64 = 0.96;
+const MAX_EDITS_PER_100_TABLES: f64 = 10.0;
 
-const MIN_FOUND_PERCENT: f64 = 95.0;
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct AnswerKey {
-    name: String,
-    held_out: bool,
-    tables: usize,
-    subject: String,
-    personal: PersonalTables,
+/// Lists what each measure counts. A cell is `TABLE.COLUMN`.
+#[derive(Debug, Default)]
+struct Trial {
+    markers: usize,
+    remaining: Vec<String>,
+    unreported: Vec<String>,
+    bystanders: Vec<String>,
+    /// Deleted rows without a marker that were not the data subject's.
+    other_rows: Vec<String>,
+    edits: Vec<String>,
+    failures: Vec<String>,
+    /// The number of tables that the outcome names as a whole.
+    stated_tables: usize,
 }
 
-/// Connects as the worker, reads the catalog and drafts the rules.
-pub async fn draft_rules(fixture: &PostgresFixture, subject: &str) -> Result<Draft, DraftError> {
-    let connector = PostgreSqlConnector::new(
-        &target("app", None, Vec::new()),
-        Some(&fixture.database(&[&fixture.server.address])),
-        &[],
-        fixture.tls_dir.path(),
-        Path::new("/nonexistent"),
-        WORKER_ROLE,
-        TEST_LIMITS,
+fn elements(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+async fn list_cells(oracle: &Client, function: &str) -> Vec<String> {
+    let sql = format!(
+        "SELECT table_name || '.' || column_name FROM pg_temp.{function}($1), generate_series(1, cells)"
     );
-    discovery::draft(&connector.read_schema().await.unwrap(), Some(subject))
+    oracle
+        .query(&sql, &[&SUBJECT])
+        .await
+        .unwrap()
+        .iter()
+        .map(|row| row.get(0))
+        .collect()
 }
 
-fn read_ddl(name: &str) -> String {
+async fn fill(ddl: &str, key: &Value) -> (SqlFixture, Client) {
+    let app = SqlFixture::postgresql(ddl).await;
+    assert_eq!(
+        app.query_value("SELECT count(*) FROM pg_tables WHERE schemaname = 'public'")
+            .await,
+        key["tables"].to_string(),
+        "the answer key is for another version"
+    );
+    let oracle = app.as_postgresql().server.connect_as_superuser().await;
+    oracle
+        .batch_execute(include_str!("discovery_corpus/markers.sql"))
+        .await
+        .unwrap();
+    oracle
+        .execute("SELECT pg_temp.fill($1::text::jsonb)", &[&key.to_string()])
+        .await
+        .unwrap();
+    (app, oracle)
+}
+
+/// Returns the key of the data subject's row, and their address if the workflow asks for it.
+async fn identify(oracle: &Client, settings: &Value) -> BTreeMap<String, String> {
+    let address = elements(&settings["identifiers"]).find(|name| *name == "email");
+    let mut values = BTreeMap::from_iter(
+        address.map(|_| ("email".to_owned(), format!("zq{SUBJECT:02}q@example.com"))),
+    );
+    for (column, name) in settings["erase"][0]["where"].as_object().unwrap() {
+        let row = oracle
+            .query_one(
+                "SELECT pg_temp.subject_row($1) ->> $2::text",
+                &[&SUBJECT, column],
+            )
+            .await
+            .unwrap();
+        values.insert(name.as_str().unwrap().to_owned(), row.get(0));
+    }
+    values
+}
+
+async fn list_exported_bystanders(
+    app: &SqlFixture,
+    oracle: &Client,
+    settings: &Value,
+    subject: &Identifiers,
+) -> Vec<String> {
+    let mut found = Vec::new();
+    for item in export_ok(
+        &*app.connector(&app.target(&settings.to_string()).0),
+        subject,
+    )
+    .await
+    .1
+    {
+        let ExportItem::Record(table, record) = item else {
+            panic!("the oracle does not read files")
+        };
+        let sql = "SELECT generate_series(1, pg_temp.foreign_markers($1, $2, $3))";
+        found.extend(
+            oracle
+                .query(sql, &[&SUBJECT, &table, &record.to_string()])
+                .await
+                .unwrap()
+                .iter()
+                .map(|_| format!("{table}.(export)")),
+        );
+    }
+    found
+}
+
+/// Exports and erases the data subject. The edit for each of the `omissions`, and of the content scan's, is to accept it.
+async fn run_trial(
+    app: &SqlFixture,
+    oracle: &Client,
+    mut settings: Value,
+    omissions: Vec<String>,
+) -> Trial {
+    let values = identify(oracle, &settings).await;
+    let subject = identifiers(&Vec::from_iter(
+        values.iter().map(|(name, value)| (&**name, &**value)),
+    ));
+    let mut trial = Trial {
+        markers: list_cells(oracle, "markers").await.len(),
+        edits: omissions,
+        ..Trial::default()
+    };
+    trial.bystanders = list_exported_bystanders(app, oracle, &settings, &subject).await;
+    settings["contentScan"] = json!({});
+    let mut shop = Deployment::start(app, &settings.to_string()).await;
+    let scan = shop.scan().await;
+    trial.failures.extend(scan.error);
+    trial.edits.extend(
+        scan.findings
+            .iter()
+            .map(|f| format!("{}.{}", f.table, f.column)),
+    );
+    settings["acceptedOmissions"] = trial.edits.iter().map(|name| json!({"target": "shop", "omission": name, "reason": "KeptKnowingly", "because": "no rule"})).collect();
+    shop.change(app, &settings.to_string());
+
+    let request = shop
+        .erase(json!(values))
+        .await
+        .map_err(|open| trial.failures.push(open.to_string()))
+        .unwrap_or_default();
+    let stated = elements(&request["steps"]).flat_map(|step| {
+        let omissions = elements(&step["omissions"])
+            .filter(|omission| omission["accepted"]["reason"] != "NobodyInIt");
+        omissions
+            .map(|omission| &omission["about"])
+            .chain(elements(&step["evidence"]["sharedRowsKeptIn"]))
+            .filter_map(Value::as_str)
+    });
+    let stated = std::collections::BTreeSet::from_iter(stated);
+    trial.stated_tables = stated.iter().filter(|name| !name.contains('.')).count();
+    trial.remaining = list_cells(oracle, "markers").await;
+    trial.unreported = trial
+        .remaining
+        .iter()
+        .filter(|cell| {
+            !stated.contains(cell.as_str()) && !stated.contains(cell.split('.').next().unwrap())
+        })
+        .cloned()
+        .collect();
+    for cell in list_cells(oracle, "harmed").await {
+        if cell.ends_with("(row)") {
+            trial.other_rows.push(cell);
+        } else {
+            trial.bystanders.push(cell);
+        }
+    }
+    trial
+}
+
+async fn evaluate_schema(name: &str, key: &Value) -> Trial {
     let variable = format!("DOMICILE_TEST_SCHEMA_{}", name.to_uppercase());
     let folder = std::env::var(&variable)
         .unwrap_or_else(|_| panic!("{variable} is not set: run `make soak PART=real_schemas`"));
-    std::fs::read_to_string(Path::new(&folder).join("schema.sql")).unwrap()
-}
-
-/// Returns the tables, rows or errors that each measure counts.
-async fn evaluate_schema(key: &AnswerKey) -> BTreeMap<&'static str, BTreeSet<String>> {
-    let ddl = read_ddl(&key.name);
-    let fixture = postgres_with_schema(&ddl).await;
-    let count = "SELECT count(*) FROM pg_tables WHERE schemaname = 'public'";
-    let tables = fixture.server.query_value(count).await;
-    assert_eq!(
-        tables,
-        key.tables.to_string(),
-        "the answer key is for another version of {}",
-        key.name
-    );
-    let draft = match draft_rules(&fixture, &key.subject).await {
-        Ok(draft) => draft,
-        Err(error) => return [("failures", [error.to_string()].into())].into(),
+    let (app, oracle) = fill(
+        &std::fs::read_to_string(Path::new(&folder).join("schema.sql")).unwrap(),
+        key,
+    )
+    .await;
+    let draft = app
+        .discover(
+            &format!(
+                "--sample --accept-all --subject {}",
+                key["subject"].as_str().unwrap()
+            ),
+            "",
+        )
+        .unwrap();
+    let findings = app.discover("--check -", &draft).err().unwrap_or_default();
+    let list =
+        |prefix: &str| {
+            Vec::from_iter(findings.lines().filter_map(|line| {
+                Some(line.strip_prefix(prefix)?.split("`: ").next()?.to_owned())
+            }))
+        };
+    let trial = match list("  error: ") {
+        failures if failures.is_empty() => {
+            run_trial(&app, &oracle, to_settings(&draft), list("  omission `")).await
+        }
+        failures => Trial {
+            failures,
+            ..Trial::default()
+        },
     };
-    let rules = draft.rules();
-    let personal: BTreeSet<String> = key.personal.keys().cloned().collect();
-    let listed: BTreeSet<String> = draft.entries.iter().map(|e| e.table.clone()).collect();
-    let active: BTreeSet<String> = rules.iter().map(|rule| rule.table.clone()).collect();
-    let changed = erase_first_subject(&ddl, &key.personal, &rules).await;
-    BTreeMap::from([
-        ("found", &personal & &listed),
-        ("missed", &personal - &listed),
-        ("active", &personal & &active),
-        ("false-flags", &listed - &personal),
-        ("own-rows", changed.own),
-        ("other-rows", changed.other),
-        ("unowned-rows", changed.unowned),
-        ("failures", changed.failures),
-    ])
-}
-
-/// Returns the results for each schema, and for all schemas together.
-pub async fn evaluate() -> Vec<BenchResult> {
-    let mut results = Vec::new();
-    let mut record = |name: &str, unit: &str, value: f64| {
-        results.push(BenchResult::new(&format!("discovery/{name}"), unit, &[value]).unwrap());
-    };
-    let percent = |part: usize, whole: usize| 100.0 * part as f64 / whole as f64;
-    let (mut all_found, mut all_personal) = (0, 0);
-    for key in ANSWER_KEYS {
-        let key: AnswerKey = serde_yaml::from_str(key).unwrap();
-        let measures = evaluate_schema(&key).await;
-        let (name, personal) = (&key.name, key.personal.len());
-        if !key.held_out || std::env::var_os("SHOW_HELD_OUT").is_some() {
-            for (measure, items) in &measures {
-                println!("{name}, {measure}: {items:?}");
-            }
-        }
-        let count = |measure: &str| measures.get(measure).map_or(0, BTreeSet::len);
-        for (measure, whole) in [
-            ("found", personal),
-            ("active", personal),
-            ("false-flags", key.tables - personal),
-        ] {
-            record(
-                &format!("{measure}/{name}"),
-                "%",
-                percent(count(measure), whole),
-            );
-        }
-        for measure in ["own-rows", "other-rows", "unowned-rows", "failures"] {
-            record(&format!("{measure}/{name}"), "count", count(measure) as f64);
-        }
-        all_found += count("found");
-        all_personal += personal;
+    if key["heldOut"] == false || std::env::var_os("SHOW_HELD_OUT").is_some() {
+        println!("{draft}{findings}{name}: {trial:?}");
     }
-    record("found", "%", percent(all_found, all_personal));
+    trial
+}
+
+/// Returns the results for each schema in `SCHEMAS` (default: all), and the worst of each measure.
+pub async fn evaluate() -> Vec<BenchResult> {
+    let (mut results, mut worst) = (Vec::new(), BTreeMap::new());
+    for key in ANSWER_KEYS.map(|key| serde_yaml::from_str::<Value>(key).unwrap()) {
+        let (name, tables) = (
+            key["name"].as_str().unwrap(),
+            key["tables"].as_f64().unwrap(),
+        );
+        if std::env::var("SCHEMAS").is_ok_and(|names| !names.contains(name)) {
+            continue;
+        }
+        let trial = Box::pin(evaluate_schema(name, &key)).await;
+        for (measure, unit, count, whole) in [
+            (
+                "erased",
+                "share",
+                trial.markers - trial.remaining.len(),
+                trial.markers.max(1) as f64,
+            ),
+            ("unreported", "markers", trial.unreported.len(), 1.0),
+            ("bystanders", "markers", trial.bystanders.len(), 1.0),
+            ("edits", "per 100 tables", trial.edits.len(), tables / 100.0),
+            ("other-rows", "rows", trial.other_rows.len(), 1.0),
+            ("stated-tables", "share", trial.stated_tables, tables),
+            ("failures", "errors", trial.failures.len(), 1.0),
+        ] {
+            let value = count as f64 / whole;
+            results.push(
+                BenchResult::new(&format!("verified/{measure}/{name}"), unit, &[value]).unwrap(),
+            );
+            let worst = worst.entry((measure, unit)).or_insert(value);
+            *worst = if measure == "erased" {
+                value.min(*worst)
+            } else {
+                value.max(*worst)
+            };
+        }
+    }
+    results.extend(worst.into_iter().map(|((measure, unit), value)| {
+        BenchResult::new(&format!("verified/{measure}"), unit, &[value]).unwrap()
+    }));
     results
 }
 
 pub fn assert_acceptable(results: &[BenchResult]) {
-    for BenchResult { name, max, .. } in results {
-        let is_acceptable = match name.split('/').collect::<Vec<_>>()[1..] {
-            ["found"] => *max >= MIN_FOUND_PERCENT,
-            ["other-rows" | "failures", _] => *max == 0.0,
-            // An erasure that changes nothing would trivially spare the other data subject.
-            ["own-rows", _] => *max > 0.0,
-            _ => true,
-        };
-        assert!(is_acceptable, "{name} is {max}");
-    }
+    let missed = results
+        .iter()
+        .filter(|result| match result.name.split('/').nth(1) {
+            Some("unreported" | "bystanders" | "failures") => result.max > 0.0,
+            Some("erased") => result.max < MIN_ERASED,
+            Some("edits") => result.max > MAX_EDITS_PER_100_TABLES,
+            _ => false,
+        });
+    assert_eq!(
+        Vec::from_iter(missed.map(|result| (&result.name, result.max))),
+        []
+    );
 }
 
-#[tokio::test]
-#[ignore = "make soak: installs five applications"]
-async fn drafts_for_real_schemas_find_personal_tables_and_spare_other_subjects() {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: installs eight applications"]
+async fn erasure_on_real_schemas_survives_a_search_of_the_whole_database() {
     let results = evaluate().await;
     print!("{}", format_table(&results));
     assert_acceptable(&results);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn oracle_detects_a_false_map_and_a_rule_that_erases_bystanders() {
+    let ddl = "CREATE TABLE users (id int PRIMARY KEY, name text); CREATE TABLE post (author int, body text);
+        CREATE TABLE task (author int, assignee int, title text)";
+    let key = json!({"tables": 3, "subject": "users", "owned": {"post": "author", "task": "author"}, "references": {"users.id": ["author", "assignee"]}});
+    let settings = "{identifiers: [userId], erase: [{table: users, where: {id: userId}}, {table: task, follow: {assignee: users}}],
+        dataMap: [{table: post, subjectData: Possible}]}";
+    let (app, oracle) = fill(ddl, &key).await;
+    let trial = run_trial(
+        &app,
+        &oracle,
+        serde_yaml::from_str(settings).unwrap(),
+        Vec::new(),
+    )
+    .await;
+    assert_eq!(trial.remaining, ["post.body", "task.title"], "{trial:?}");
+    assert_eq!(trial.unreported, ["task.title"]);
+    assert_eq!(trial.bystanders, ["task.(export)", "task.title"]);
 }

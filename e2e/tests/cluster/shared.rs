@@ -6,6 +6,7 @@
 mod autoexpansion;
 mod backups;
 mod certificates;
+mod content_scan;
 mod declared;
 mod erasure_outcomes;
 mod external;

@@ -192,7 +192,7 @@ impl Database<'_> {
 }
 
 /// Connection errors are worded for workers, which take their CA from the target's `caFrom`.
-fn add_ca_hint(message: &str) -> anyhow::Error {
+pub fn add_ca_hint(message: &str) -> anyhow::Error {
     if message.contains("caFrom") {
         anyhow!("{message} (for this command, use --ca-file instead)")
     } else {

@@ -31,6 +31,8 @@ pub struct DeclaredTarget {
     workflow_spec: Option<RightsWorkflowSpec>,
     resolution: Option<Resolution>,
     pub accepted: Vec<AcceptedOmission>,
+    pub identifiers: Vec<String>,
+    pub source: Option<RulesSource>,
     /// The file that `rulesFrom` refers to, if it is available.
     pub rules_file: Option<Vec<u8>>,
     /// Why the API server or the operator would reject the workflow.
@@ -66,7 +68,7 @@ impl DeclaredTarget {
         if let Some(RulesSource {
             config_map_key_ref: file,
             sha256,
-        }) = self.spec.rules_source().cloned()
+        }) = self.source.clone()
         {
             let content = self.rules_file.as_ref().with_context(|| {
                 format!("the manifests have no ConfigMap {} with the key {}: include it, or pass the file with --rules-file", file.name, file.key)
@@ -91,7 +93,7 @@ impl DeclaredTarget {
 }
 
 /// A store stands in for its database, whose address only the operator knows.
-pub fn resolve(target: &Target) -> anyhow::Result<workflow_file::Target> {
+fn resolve(target: &Target) -> anyhow::Result<workflow_file::Target> {
     let store = target
         .postgresql
         .as_ref()
@@ -218,6 +220,8 @@ fn parse_workflow(
                 .cloned()
                 .collect(),
             errors: errors.clone(),
+            identifiers: Vec::deserialize(&spec["identifiers"]).unwrap_or_default(),
+            source: target.rules_source().cloned(),
             spec: target,
             rules_file,
         })
@@ -225,15 +229,23 @@ fn parse_workflow(
     declared.collect()
 }
 
+/// Returns whether `object` is the ConfigMap of `source`, for a workflow in `namespace`.
+pub fn holds_rules_file(object: &Value, source: &RulesSource, namespace: &Value) -> bool {
+    let own = &object["metadata"]["namespace"];
+    object["kind"] == "ConfigMap"
+        && object["metadata"]["name"] == *source.config_map_key_ref.name
+        && (own == namespace || own.is_null() || namespace.is_null())
+}
+
 fn find_rules_file(source: &RulesSource, namespace: &Value, objects: &[&Value]) -> Option<Vec<u8>> {
-    let file = &source.config_map_key_ref;
-    let config_map = objects.iter().find(|object| {
-        let own = &object["metadata"]["namespace"];
-        object["kind"] == "ConfigMap"
-            && object["metadata"]["name"] == *file.name
-            && (own == namespace || own.is_null() || namespace.is_null())
-    })?;
-    Some(config_map["data"][&file.key].as_str()?.into())
+    let config_map = objects
+        .iter()
+        .find(|object| holds_rules_file(object, source, namespace))?;
+    Some(
+        config_map["data"][&source.config_map_key_ref.key]
+            .as_str()?
+            .into(),
+    )
 }
 
 /// Selects the targets with the given name, or else those of `store`, or else all. Fails unless

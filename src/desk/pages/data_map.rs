@@ -62,7 +62,7 @@ fn describe_scan(target: &Target, scan: Option<&ScanStatus>) -> String {
             read.tables
         )),
         (ScanState::Running | ScanState::Pending, _) => {
-            sentences.push("A scan is starting.".to_owned())
+            sentences.push("A scan is starting.".to_owned());
         }
         (ScanState::Idle | ScanState::Failed, _) => {}
     }

@@ -1,193 +1,300 @@
-//! Decides whether the rows that a link selects belong to the data subject alone, and whether they
-//! can be deleted without an effect on any other row. These checks make a drafted rule active.
+//! Chooses for each table the column that leads to the owner of its rows. Performs no I/O.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::rule_graph::reachable;
-use crate::schema::links::{Link, LinkSource, Links};
+use super::Evidence;
+use crate::guessed_omissions::is_attachment;
+use crate::schema::links::{Link, LinkSource};
 use crate::schema::vocabulary::{
-    FINANCIAL_TABLES, ORIGIN_ROLES, OWNER_ROLES, PEOPLE_TABLES, SHARED_TABLES,
+    ACCOUNT_TABLES, AUTHORED_TABLES, FINANCIAL_TABLES, ORIGIN_ROLES, PART_TABLES, PEOPLE_TABLES,
+    PRIVATE_TABLES, SHARED_TABLES, is_role,
 };
-use crate::schema::{Column, Schema, Table};
+use crate::schema::{Column, Table, TableKind, is_valid_name};
 
-/// The longest chain of active `follow` rules. Also ends the search in a cycle of foreign keys.
-const MAX_DEPTH: usize = 8;
+/// How the data subject's rows in a table are found.
+#[derive(Clone, Copy)]
+pub enum Route<'a> {
+    Subject,
+    /// The workflow already has rules for the table.
+    Existing,
+    Child(&'a Link<'a>),
+    Parent(&'a Link<'a>),
+    Address(&'a Column),
+}
 
 pub struct Ownership<'a> {
-    links: &'a Links<'a>,
-    subject: &'a Table,
-    /// The tables whose rows are people, including the table of data subjects.
-    people: BTreeSet<u32>,
-    /// The tables from which a chain of links leads to people.
-    related: BTreeSet<u32>,
+    evidence: &'a Evidence<'a>,
+    /// The tables whose rows the user has already covered or declared.
+    decided: &'a BTreeSet<u32>,
+    /// Each table comes after those that its routes start from.
+    pub tables: Vec<&'a Table>,
+    routes: BTreeMap<u32, Vec<Route<'a>>>,
+    /// The table of data subjects, and those that stand for the same person, such as `profiles`.
+    pub accounts: BTreeSet<u32>,
 }
 
 impl<'a> Ownership<'a> {
-    pub fn new(schema: &Schema, links: &'a Links<'a>, subject: &'a Table) -> Self {
-        let people = schema.tables.iter().filter(|table| table.holds_people());
-        let people: BTreeSet<u32> = people.map(|table| table.oid).chain([subject.oid]).collect();
-        let children = |table| links.incoming(table).iter().map(|link| link.child.oid);
-        let related = people
+    pub fn new(
+        evidence: &'a Evidence<'a>,
+        erased: &BTreeSet<u32>,
+        decided: &'a BTreeSet<u32>,
+    ) -> Self {
+        let subject = evidence.subject.table;
+        let mut ownership = Self {
+            evidence,
+            decided,
+            tables: Vec::new(),
+            routes: BTreeMap::new(),
+            accounts: [subject.oid].into(),
+        };
+        for table in evidence
+            .schema
+            .tables
             .iter()
-            .flat_map(|table| reachable(*table, children))
-            .collect();
-        Self {
-            links,
-            subject,
-            people,
-            related,
-        }
-    }
-
-    /// Returns whether the column is named after its parent or extends it one-to-one, as opposed to
-    /// naming a role.
-    pub fn names_parent(link: &Link<'_>) -> bool {
-        let role = link.role();
-        role == link.parent.noun()
-            || role == link.parent.name_words().concat()
-            || (role.is_empty() && link.column.unique)
-            || link
-                .parent
-                .id_column()
-                .is_some_and(|id| id.name == link.column.name)
-    }
-
-    fn names_owner(link: &Link<'_>) -> bool {
-        Self::names_parent(link) || OWNER_ROLES.contains(link.role().as_str())
-    }
-
-    /// Returns whether the rows appear to be other people, or to be used by several people.
-    fn is_shared(&self, link: &Link<'_>) -> bool {
-        let (child, words) = (link.child, link.child.name_words());
-        // The rows of `user_groups` are memberships, not groups.
-        let is_group =
-            SHARED_TABLES.contains(child.noun().as_str()) && !words.contains(&link.parent.noun());
-        let is_same_person = link.column.unique && link.parent.oid == self.subject.oid;
-        child.oid == self.subject.oid
-            || child.oid == link.parent.oid
-            || is_group
-            || (self.people.contains(&child.oid) && !is_same_person)
-    }
-
-    /// Returns whether the rows are more likely the data subject's than someone else's.
-    pub fn is_likely_owned(&self, link: &Link<'_>) -> bool {
-        let is_owner = |link: &Link<'_>| {
-            Self::names_owner(link) || ORIGIN_ROLES.contains(link.role().as_str())
-        };
-        let mut others = self.links.outgoing(link.child.oid).iter();
-        let is_owned = match link.parent.oid == self.subject.oid {
-            true => is_owner(link) || matches!(link.source, LinkSource::Polymorphic(_)),
-            false => {
-                (link.is_mandatory() || !link.is_declared())
-                    && !others.any(|other| other.parent.oid == self.subject.oid && is_owner(other))
-            }
-        };
-        is_owned && !self.is_shared(link)
-    }
-
-    /// Returns why a rule along `link` needs a decision, given that the parent rows are the data
-    /// subject's.
-    pub fn find_ambiguity(&self, link: &Link<'_>) -> Option<String> {
-        let is_direct = link.parent.oid == self.subject.oid;
-        if let LinkSource::Polymorphic(discriminator) = link.source {
-            return Some(format!(
-                "Check which value of {} stands for data subjects, if any.",
-                discriminator.name
-            ));
-        }
-        let reason = if self.is_shared(link) {
-            "The rows may describe other people, or be shared with them."
-        } else if is_direct && !Self::names_owner(link) {
-            "The column names a role, so the rows may belong to others."
-        } else if !link.is_declared() {
-            "No foreign key confirms it."
-        } else if link
-            .child
-            .descendant_key_columns
-            .contains(&link.column.name)
+            .filter(|table| erased.contains(&table.oid))
         {
-            "The foreign key may not apply to every partition or child table."
-        } else if !link.is_joinable() {
-            "Workers cannot join on this foreign key."
-        } else if !link.is_mandatory() {
-            "The reference is optional, so the rows may belong to others."
-        } else if let Some(column) = self.find_other_party(link) {
-            return Some(format!(
-                "The rows may also belong to someone else, through {}.",
-                column.name
-            ));
-        } else if FINANCIAL_TABLES.contains(link.child.noun().as_str()) {
-            "The law may require you to keep these records."
-        } else {
-            return None;
-        };
-        Some(reason.into())
-    }
-
-    /// Returns a column by which a second person can have a part in the rows.
-    fn find_other_party<'l>(&'l self, link: &Link<'l>) -> Option<&'l Column> {
-        let is_direct = link.parent.oid == self.subject.oid;
-        let leads_to_other = |other: &&Link<'_>| {
-            if is_direct {
-                // A comment belongs to its author, regardless of its topic and its editor.
-                let is_incidental = other.role().ends_with("by")
-                    && Self::names_parent(link)
-                    && !other.is_mandatory();
-                let is_topic = matches!(other.source, LinkSource::Polymorphic(_));
-                return self.people.contains(&other.parent.oid) && !is_incidental && !is_topic;
-            }
-            let mut of_subject = self.links.outgoing(self.subject.oid).iter();
-            let is_tenant = !self.people.contains(&other.parent.oid)
-                && SHARED_TABLES.contains(other.parent.noun().as_str())
-                && of_subject.any(|l| {
-                    l.parent.oid == other.parent.oid && l.column.name == other.column.name
-                });
-            self.related.contains(&other.parent.oid) && !is_tenant
-        };
-        let mut others = self
-            .links
-            .outgoing(link.child.oid)
-            .iter()
-            .filter(|other| !other.is_same(link));
-        let describes_subject = is_direct && Self::names_parent(link);
-        // A guest who comments on the data subject's post has no row of their own.
-        let names_person = |column: &&Column| {
-            let (words, is_key) = column.referent();
-            let is_person_id =
-                is_key && !column.unique && PEOPLE_TABLES.contains(words.concat().as_str());
-            !link.columns.contains(column)
-                && (is_person_id || (!describes_subject && column.is_personal()))
-        };
-        let linked = others.find(leads_to_other).map(|other| other.column);
-        linked.or_else(|| link.child.columns.iter().find(names_person))
-    }
-
-    /// Appends `link` and the links of all rows that must be deleted with its rows to `deletions`.
-    /// Returns the reason if that could affect other rows, in which case `deletions` is incomplete.
-    pub fn collect_deletions(
-        &self,
-        link: &'a Link<'a>,
-        depth: usize,
-        deletions: &mut Vec<&'a Link<'a>>,
-    ) -> Option<String> {
-        if link.child.has_delete_trigger {
-            return Some(format!(
-                "A deletion fires a trigger or rewrite rule on {}, which may change other rows.",
-                link.child.name
-            ));
+            ownership.add(table, vec![Route::Existing]);
         }
-        deletions.push(link);
-        self.links
-            .incoming(link.child.oid)
-            .iter()
-            .find_map(
-                |detail| match depth == MAX_DEPTH || self.find_ambiguity(detail).is_some() {
-                    true => Some(format!(
-                        "A deletion would also affect {}, through {}.",
-                        detail.child.name, detail.column.name
-                    )),
-                    false => self.collect_deletions(detail, depth + 1, deletions),
-                },
-            )
+        ownership.add(subject, vec![Route::Subject]);
+        for link in evidence.links.incoming(subject.oid) {
+            let is_account =
+                link.child.holds_people() || ACCOUNT_TABLES.contains(link.child.noun().as_str());
+            if is_account
+                && link.column.unique
+                && ownership.rank_owner(link).is_some()
+                && (ownership.is_open(link.child) || erased.contains(&link.child.oid))
+            {
+                ownership.add(link.child, vec![Route::Child(link)]);
+                ownership.accounts.insert(link.child.oid);
+            }
+        }
+        ownership.add_all(|this, table| {
+            this.find_owner(table)
+                .map(|link| this.with_other_types(link))
+        });
+        while ownership.add_all(|this, table| this.find_container(table, true))
+            || ownership.add_all(|this, table| this.find_container(table, false))
+            || ownership.add_all(Self::find_address)
+        {}
+        ownership.add_all(Self::find_referrers);
+        ownership
     }
+
+    pub fn routes(&self, table: &Table) -> &[Route<'a>] {
+        self.routes.get(&table.oid).map_or(&[], Vec::as_slice)
+    }
+
+    fn is_owned(&self, table: &Table) -> bool {
+        self.routes.contains_key(&table.oid)
+    }
+
+    fn is_open(&self, table: &Table) -> bool {
+        !self.is_owned(table)
+            && !self.decided.contains(&table.oid)
+            && table.kind == TableKind::Table
+            && is_valid_name(&table.name)
+    }
+
+    fn add(&mut self, table: &'a Table, routes: Vec<Route<'a>>) {
+        if !self.is_owned(table) {
+            self.routes.insert(table.oid, routes);
+            self.tables.push(table);
+        }
+    }
+
+    /// Returns whether `find` had routes for any table.
+    fn add_all(&mut self, find: impl Fn(&Self, &'a Table) -> Option<Vec<Route<'a>>>) -> bool {
+        let (open, count) = (
+            self.evidence
+                .schema
+                .tables
+                .iter()
+                .filter(|table| self.is_open(table)),
+            self.tables.len(),
+        );
+        for (table, routes) in
+            Vec::from_iter(open.filter_map(|table| Some((table, find(self, table)?))))
+        {
+            self.add(table, routes);
+        }
+        self.tables.len() > count
+    }
+
+    fn links_from(&self, table: &Table) -> impl Iterator<Item = &'a Link<'a>> + use<'a> {
+        self.evidence.links.outgoing(table.oid).iter()
+    }
+
+    fn count_referrers(&self, table: &Table) -> usize {
+        self.evidence.links.incoming(table.oid).len()
+    }
+
+    /// Returns how likely a link to an account names the owner of its row, the most likely as 0.
+    fn rank_owner(&self, link: &Link<'_>) -> Option<u8> {
+        let (role, words) = (link.role(), link.column.referent().0);
+        let is_authored = AUTHORED_TABLES.contains(link.child.noun().as_str());
+        let names_account = words
+            .iter()
+            .any(|word| *word == link.parent.noun() || PEOPLE_TABLES.contains(word.as_str()));
+        let is_passive = words.iter().any(|word| {
+            word.ends_with("ed")
+                || ["by", "other", "target", "to", "last", "default"].contains(&word.as_str())
+        });
+        let is_essential =
+            link.is_mandatory() || link.column.in_unique_index || link.source == LinkSource::Values;
+        match () {
+            () if self.evidence.select_children(link).is_none()
+                || self.evidence.is_shared(link) =>
+            {
+                None
+            }
+            () if link.filter.is_some() => Some(5),
+            () if link.names_parent() || role == self.evidence.subject.table.noun() => Some(0),
+            () if link.names_owner() => Some(1),
+            () if ORIGIN_ROLES.contains(role.as_str())
+                || role == "recipient" && link.is_mandatory() =>
+            {
+                Some(2)
+            }
+            () if is_authored && role.starts_with("creat") => Some(2),
+            () if is_passive || !is_essential => None,
+            () if names_account || role == "follower" => Some(3),
+            () => (!is_role(&words) && self.count_referrers(link.child) == 0).then_some(4),
+        }
+    }
+
+    fn find_owner(&self, table: &Table) -> Option<&'a Link<'a>> {
+        let ranked = self
+            .links_from(table)
+            .filter(|link| self.accounts.contains(&link.parent.oid))
+            .filter_map(|link| Some((self.rank_owner(link)?, link)));
+        let (_, link) = ranked.min_by_key(|(rank, link)| {
+            (
+                *rank,
+                !link.is_mandatory(),
+                link.parent.oid != self.evidence.subject.table.oid,
+            )
+        })?;
+        // A note on an order is about the customer, and its optional user is a member of staff.
+        let is_detail = |other: &Link<'_>| {
+            other.is_mandatory()
+                && other.extends_parent()
+                && is_private(other.parent)
+                && self
+                    .links_from(other.parent)
+                    .any(|l| self.accounts.contains(&l.parent.oid))
+        };
+        (link.is_mandatory() || !self.links_from(table).any(is_detail)).then_some(link)
+    }
+
+    /// Adds the other owned types of a polymorphic column.
+    fn with_other_types(&self, link: &'a Link<'a>) -> Vec<Route<'a>> {
+        let is_route = |other: &&Link<'_>| {
+            other.is_same(link)
+                || other.filter.is_some()
+                    && other.column == link.column
+                    && self.is_owned(other.parent)
+                    && other.is_joinable()
+        };
+        self.links_from(link.child)
+            .filter(is_route)
+            .map(Route::Child)
+            .collect()
+    }
+
+    /// Finds the owned row that the rows of a table are a part of.
+    fn find_container(&self, table: &Table, by_name_only: bool) -> Option<Vec<Route<'a>>> {
+        // A guest who comments on the data subject's post has no account.
+        let has_author = AUTHORED_TABLES.contains(table.noun().as_str())
+            && table.columns.iter().any(Column::is_personal)
+            || table.columns.iter().any(|c| {
+                c.is_personal()
+                    && c.referent()
+                        .0
+                        .first()
+                        .is_some_and(|word| ["guest", "author", "visitor"].contains(&word.as_str()))
+            })
+            || self.links_from(table).any(|link| {
+                link.parent.holds_people() && link.names_owner() && link.is_mandatory()
+            });
+        let containers = self.links_from(table).filter(|link| {
+            let is_plain = link.names_parent() || link.filter.is_some() || link.extends_parent();
+            let is_part = link.is_mandatory() && (is_plain || link.is_declared())
+                || is_plain
+                    && (link.extends_parent()
+                        || !link.is_declared() && self.count_referrers(table) == 0);
+            is_part
+                && self.is_owned(link.parent)
+                && !self.accounts.contains(&link.parent.oid)
+                && link.is_joinable()
+                && !self.evidence.is_shared(link)
+                && (!has_author || is_private(link.parent))
+                && (!by_name_only || link.extends_parent() && link.is_mandatory())
+        });
+        Some(self.with_other_types(containers.min_by_key(|link| {
+            (
+                !link.is_mandatory(),
+                !link.extends_parent(),
+                !link.names_parent(),
+            )
+        })?))
+    }
+
+    /// Finds the address in a table such as `newsletter`. A row that many others refer to only has a contact.
+    fn find_address(&self, table: &'a Table) -> Option<Vec<Route<'a>>> {
+        let is_address = |c: &&Column| {
+            self.evidence.is_address(table, c)
+                && (table.is_own_contact(c) || ["address", "recipient"].contains(&c.name.as_str()))
+        };
+        let is_personal =
+            self.count_referrers(table) < 2 && !SHARED_TABLES.contains(table.noun().as_str());
+        Some(vec![Route::Address(
+            table
+                .columns
+                .iter()
+                .find(is_address)
+                .filter(|_| is_personal)?,
+        )])
+    }
+
+    /// Finds the owned rows that keep a part of themselves, such as an address or a file, in this table.
+    fn find_referrers(&self, table: &Table) -> Option<Vec<Route<'a>>> {
+        let incoming = self.evidence.links.incoming(table.oid);
+        let is_named =
+            PART_TABLES.contains(table.noun().as_str()) || table.noun().ends_with("address");
+        // Workers see the sharing of a row only through foreign keys and rules.
+        let is_visible = incoming.iter().all(|link| {
+            link.is_declared()
+                || self.is_owned(link.child) && link.is_joinable() && link.filter.is_none()
+        });
+        let has_container = !table.noun().ends_with("address")
+            && self
+                .links_from(table)
+                .any(|link| link.is_declared() && link.is_mandatory());
+        let routes = incoming.iter().filter(|link| {
+            self.is_owned(link.child)
+                && link.is_joinable()
+                && link.child.schema == table.schema
+                && (is_named
+                    || link.is_declared()
+                        && !link.extends_parent()
+                        && is_attachment(
+                            link.child,
+                            std::slice::from_ref(&link.column.name),
+                            table,
+                        ))
+        });
+        Some(Vec::from_iter(routes.map(Route::Parent))).filter(|routes| {
+            !routes.is_empty()
+                && is_visible
+                && !has_container
+                && !SHARED_TABLES.contains(table.noun().as_str())
+        })
+    }
+}
+
+/// Returns whether everything in and below the rows of a table is about one person.
+fn is_private(table: &Table) -> bool {
+    [&PRIVATE_TABLES, &FINANCIAL_TABLES]
+        .iter()
+        .any(|terms| terms.contains(table.noun().as_str()))
 }

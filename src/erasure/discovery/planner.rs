@@ -1,466 +1,366 @@
-//! Proposes the rules of a draft, from the most certain to the least: the data subject's own rows,
-//! other rows that refer to them, the rows that they refer to, and tables without any link.
+//! Turns the ownership of tables into rules. A rule deletes its rows if no reference to them would remain, and
+//! anonymizes them otherwise. Performs no I/O.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::anonymization::anonymize;
-use super::ownership::Ownership;
-use super::subject::{SubjectTable, capitalize};
-use super::{Draft, DraftError, Entry, MAX_RULES, account_lookup};
-use crate::coverage::personal_data_indicator;
-use crate::schema::links::{Link, LinkSource, Links};
-use crate::schema::vocabulary::{FINANCIAL_TABLES, is_role};
-use crate::schema::{Column, Schema, Table, is_valid_name};
+use super::anonymization::{Clearing, to_rules};
+use super::certainty::Certainty;
+use super::evidence::empty_rule;
+use super::ownership::{Ownership, Route};
+use super::{DraftError, Evidence, Proposal, Topic};
+use crate::polymorphic_columns::normalize_name;
+use crate::rule_graph::OnDelete;
+use crate::schema::links::{Link, LinkSource};
+use crate::schema::vocabulary::FINANCIAL_TABLES;
+use crate::schema::{Column, Table, TableKind, TypeClass};
 use domicile_api::rights_targets::{Comparison, ComparisonMode, TableErasure};
-use domicile_api::schema_pattern::SchemaPattern;
-use domicile_api::table_name;
-
-/// The CRD's limit on `withhold`.
-const MAX_WITHHELD: usize = 256;
 
 struct Planner<'a> {
-    schema: &'a Schema,
-    subject: &'a SubjectTable<'a>,
-    links: &'a Links<'a>,
-    ownership: Ownership<'a>,
-    entries: Vec<(&'a Table, Entry)>,
-    /// The links of the active rules.
-    active: Vec<&'a Link<'a>>,
-    /// The tables that are likely to hold the data subject's own rows, each with whether a rule is
-    /// proposed for those rows.
-    owned: BTreeMap<u32, bool>,
+    evidence: &'a Evidence<'a>,
+    ownership: &'a Ownership<'a>,
+    accepts_all: bool,
+    topics: BTreeMap<u32, Topic>,
+    deleted: BTreeSet<u32>,
+    /// Why the rows of each other table are kept.
+    blockers: BTreeMap<u32, String>,
 }
 
-pub fn plan(schema: &Schema, subject: &SubjectTable<'_>) -> Result<Draft, DraftError> {
-    let links = Links::new(schema, subject.table);
+/// `deleted` lists the tables from which existing rules delete.
+pub fn propose_rules<'a>(
+    evidence: &'a Evidence<'a>,
+    ownership: &'a Ownership<'a>,
+    deleted: BTreeSet<u32>,
+    accepts_all: bool,
+    is_allowed: impl Fn(&TableErasure) -> bool,
+) -> Result<Vec<Proposal<TableErasure>>, DraftError> {
     let mut planner = Planner {
-        schema,
-        subject,
-        links: &links,
-        ownership: Ownership::new(schema, &links, subject.table),
-        entries: Vec::new(),
-        active: Vec::new(),
-        owned: [(subject.table.oid, true)].into(),
+        evidence,
+        ownership,
+        accepts_all,
+        topics: BTreeMap::new(),
+        deleted,
+        blockers: BTreeMap::new(),
     };
-    planner.add_own_rows();
-    planner.add_subject()?;
-    planner.add_uncleared_columns();
-    planner.add_children();
-    planner.add_parents();
-    planner.add_unlinked_tables();
-    Ok(planner.finish())
+    planner.assign_topics();
+    planner.choose_deletions();
+    let (mut proposals, mut listed) = (Vec::new(), BTreeSet::new());
+    for table in &ownership.tables {
+        let mut own = planner.own_rules(table);
+        own.retain(|proposal| {
+            is_allowed(&proposal.item)
+                && proposal
+                    .item
+                    .joined_tables()
+                    .all(|name| listed.contains(name))
+        });
+        if !own.is_empty() || matches!(ownership.routes(table), [Route::Existing]) {
+            listed.insert(&table.name);
+            proposals.extend(
+                own.into_iter().chain(
+                    planner
+                        .reference_rules(table)
+                        .into_iter()
+                        .filter(|proposal| is_allowed(&proposal.item)),
+                ),
+            );
+        } else if table.oid == evidence.subject.table.oid {
+            return Err(DraftError(format!(
+                "a row of {} has no personal data to clear, and is not safe to delete: {}. Set --subject to the table that holds the personal data, or write the first rule yourself and continue with --update",
+                table.name,
+                planner.blockers.get(&table.oid).map_or("", String::as_str)
+            )));
+        }
+    }
+    Ok(proposals)
 }
 
-fn empty_rule(table: &Table) -> TableErasure {
-    TableErasure {
-        table: table.name.clone(),
-        ..TableErasure::default()
+fn describe(link: &Link<'_>) -> Option<String> {
+    match link.tested {
+        _ if link.is_declared() || link.filter.is_some() => None,
+        0 => Some("by name".to_owned()),
+        tested => Some(format!("{} of {tested} sampled values match", link.matched)),
     }
 }
 
-fn follow_rule(link: &Link<'_>) -> TableErasure {
+fn select_by_address(table: &Table, column: &Column) -> TableErasure {
     TableErasure {
-        follow: link.join_to(link.parent),
-        ..empty_rule(link.child)
+        columns: [(column.name.clone(), "email".into())].into(),
+        compare: vec![Comparison {
+            column: column.name.clone(),
+            like: ComparisonMode::AnyCase,
+            country_code: None,
+        }],
+        ..empty_rule(table)
     }
-}
-
-fn describe(link: &Link<'_>) -> String {
-    let verb = match link.source {
-        LinkSource::ForeignKey(_) => "refers to",
-        LinkSource::DescendantKey => "refers to a partition or child table of",
-        LinkSource::Name => "is named like a reference to",
-        LinkSource::Polymorphic(_) => "holds the IDs of several entity types, possibly of",
-    };
-    format!("{} {verb} {}.", link.column.name, link.parent.name)
 }
 
 impl<'a> Planner<'a> {
-    fn add_rule(&mut self, table: &'a Table, reason: String, rule: TableErasure) {
-        self.entries.push((
-            table,
-            Entry {
-                table: table.name.clone(),
-                reason,
-                rule: Some(rule),
-                active: true,
-            },
-        ));
-    }
-
-    fn add_decision(&mut self, table: &'a Table, reason: String, rule: Option<TableErasure>) {
-        let rule = rule.filter(|rule| {
-            rule.columns
-                .keys()
-                .chain(rule.only.keys())
-                .chain([&rule.table])
-                .all(|name| is_valid_name(name))
-        });
-        self.entries.push((
-            table,
-            Entry {
-                table: table.name.clone(),
-                reason,
-                rule,
-                active: false,
-            },
-        ));
-    }
-
-    fn has_active_rule(&self, table: &Table) -> bool {
-        table.oid == self.subject.table.oid
-            || self.active.iter().any(|link| link.child.oid == table.oid)
-    }
-
-    /// Adds the active rules, and leaves room for that of the data subject's row.
-    fn add_own_rows(&mut self) {
-        for link in self.links.incoming(self.subject.table.oid) {
-            if self.active.len() + 1 == MAX_RULES || self.ownership.find_ambiguity(link).is_some() {
-                continue;
-            }
-            let mut deletions = Vec::new();
-            if let Some(blocker) = self.ownership.collect_deletions(link, 1, &mut deletions) {
-                let is_personal = Ownership::names_parent(link)
-                    && link.child.columns.iter().any(Column::is_personal);
-                if is_personal
-                    && let Some(rule) = anonymize(self.schema, link.child, follow_rule(link))
-                {
-                    self.add_rule(
-                        link.child,
-                        format!(
-                            "The data subject's rows, anonymized: {} {blocker}",
-                            describe(link)
-                        ),
-                        rule,
-                    );
-                    self.active.push(link);
-                }
-            } else if self.active.len() + deletions.len() < MAX_RULES {
-                for link in deletions {
-                    let kind = if link.column.not_null {
-                        "mandatory"
-                    } else {
-                        "cascading"
-                    };
-                    let reason = format!(
-                        "Belongs to {} through the {kind} foreign key {}.",
-                        link.parent.name, link.column.name
-                    );
-                    self.add_rule(link.child, reason, follow_rule(link));
-                    self.active.push(link);
-                }
-            }
-        }
-    }
-
-    /// Adds the first rule. It deletes the data subject's row only if no reference to it remains.
-    fn add_subject(&mut self) -> Result<(), DraftError> {
-        let table = self.subject.table;
-        if !is_valid_name(&table.name) {
-            return Err(DraftError(format!(
-                "the name of table {} has a character that rules do not allow. Rename the table",
-                table.name
-            )));
-        }
-        let deletion = TableErasure {
-            columns: self.subject.key.clone(),
-            ..empty_rule(table)
-        };
-        let remaining = self.links.incoming(table.oid).iter().filter(|link| {
-            let rule = Some(follow_rule(link));
-            self.entries.iter().all(|(_, entry)| entry.rule != rule)
-        });
-        let remaining = remaining.min_by_key(|link| !link.is_declared());
-        let blocker = match remaining {
-            _ if table.has_delete_trigger => {
-                Some("a deletion fires a trigger or rewrite rule".to_owned())
-            }
-            Some(link) => Some(format!(
-                "references to it remain, such as {}.{}",
-                link.child.name, link.column.name
-            )),
-            None => None,
-        };
-        let (reason, rule) = match (blocker, anonymize(self.schema, table, deletion.clone())) {
-            (Some(blocker), Some(rule)) => {
-                let reason = format!(
-                    "The data subject's row, anonymized because {blocker}. To delete it once you have resolved that, remove clearColumns \
-                     and clearWith."
-                );
-                (reason, rule)
-            }
-            (Some(blocker), None)
-                if table.has_delete_trigger || remaining.is_some_and(Link::is_declared) =>
-            {
-                return Err(DraftError(format!(
-                    "a row of {} has no recognizable personal data to clear, and is not safe to delete because {blocker}. Set --subject \
-                     to the table that holds the personal data, or write the first rule yourself and continue with --check",
-                    table.name
-                )));
-            }
-            _ => ("The data subject's row.".into(), deletion),
-        };
-        self.add_rule(table, reason, rule);
-        self.entries.rotate_right(1);
-        Ok(())
-    }
-
-    fn add_uncleared_columns(&mut self) {
-        for (table, entry) in self.entries.clone() {
-            let cleared = entry
-                .rule
-                .map(|rule| rule.clear_columns)
-                .unwrap_or_default();
-            let remains = |c: &Column| {
-                !cleared.is_empty() && c.is_content() && !c.generated && !cleared.contains(&c.name)
+    fn assign_topics(&mut self) {
+        let certainty = Certainty::new(self.evidence);
+        for table in &self.ownership.tables {
+            let topic = match self.ownership.routes(table).first() {
+                None | Some(Route::Subject | Route::Existing) => Topic::Subject,
+                Some(Route::Address(_)) => Topic::Addresses,
+                Some(Route::Parent(_)) => Topic::Parts,
+                Some(Route::Child(link)) => match () {
+                    () if FINANCIAL_TABLES.contains(table.noun().as_str()) => Topic::Financial,
+                    () if link.filter.is_some() => Topic::Polymorphic,
+                    () if !link.is_declared() => Topic::UndeclaredLink,
+                    () if !certainty.is_certain(link) => Topic::UncertainOwner,
+                    () if self.topic(link.parent).is_question() => Topic::DependentRows,
+                    () => Topic::OwnRows,
+                },
             };
-            if let Some(columns) = table.list_columns(remains) {
-                let reason = format!(
-                    "the anonymized rows keep {columns}, for which no safe replacement is known. Extend clearColumns and clearWith, or \
-                     delete the rows."
-                );
-                self.add_decision(table, reason, None);
-            }
+            self.topics.insert(table.oid, topic);
         }
     }
 
-    /// Adds a decision for each remaining reference to rows that are likely the data subject's.
-    fn add_children(&mut self) {
-        self.owned
-            .extend(self.active.iter().map(|link| (link.child.oid, true)));
-        let mut pending = VecDeque::from([self.subject.table]);
-        pending.extend(self.active.iter().map(|link| link.child));
-        while let Some(parent) = pending.pop_front() {
-            for link in self.links.incoming(parent.oid) {
-                let is_owned = self.ownership.is_likely_owned(link);
-                let is_new = !self.owned.contains_key(&link.child.oid);
-                // Below a guess, one path to each table is enough, except for the foreign keys by
-                // which a deletion would reach other people's rows.
-                let is_relevant = self.has_active_rule(parent)
-                    || match link.is_declared() {
-                        true => is_new || !is_owned,
-                        false => is_new && is_owned && adds_content(link),
-                    };
-                if !is_relevant || self.active.iter().any(|other| other.is_same(link)) {
-                    continue;
-                }
-                let rule = self.guess_rule(link, is_owned);
-                if is_owned && is_new {
-                    self.owned.insert(link.child.oid, rule.is_some());
-                    pending.push_back(link.child);
-                }
-                self.add_decision(link.child, self.explain_guess(link, rule.as_ref()), rule);
-            }
-        }
+    fn topic(&self, table: &Table) -> Topic {
+        self.topics
+            .get(&table.oid)
+            .copied()
+            .unwrap_or(Topic::References)
     }
 
-    fn guess_rule(&self, link: &Link<'_>, is_owned: bool) -> Option<TableErasure> {
-        let mut rule = match link.is_joinable() && self.owned.get(&link.parent.oid) == Some(&true) {
-            true => follow_rule(link),
-            false => TableErasure {
-                columns: self.match_identifiers(link)?,
-                ..empty_rule(link.child)
-            },
-        };
-        if let LinkSource::Polymorphic(discriminator) = link.source {
-            rule.only
-                .insert(discriminator.name.clone(), capitalize(&link.parent.noun()));
-        }
-        if !is_owned && !link.column.not_null {
-            rule.clear_columns.push(link.column.name.clone());
-        } else if [link.parent.oid, self.subject.table.oid].contains(&link.child.oid) {
-            return None;
-        } else if FINANCIAL_TABLES.contains(link.child.noun().as_str()) {
-            return anonymize(self.schema, link.child, rule.clone()).or(Some(rule));
-        }
-        Some(rule)
-    }
-
-    /// Returns the `where` for a column that holds the data subject's ID but cannot be joined, for
-    /// example because it stores the ID as text. The table needs all other columns of the key too.
-    fn match_identifiers(&self, link: &Link<'_>) -> Option<BTreeMap<String, String>> {
-        if link.parent.oid != self.subject.table.oid
-            || link.is_declared()
-            || !link.column.is_matchable()
-        {
-            return None;
-        }
-        let id = format!("{}Id", link.parent.noun());
-        let columns = self.subject.key.iter().map(|(name, identifier)| {
-            let column = if *identifier == id {
-                link.column
-            } else {
-                link.child.column(name)?
-            };
-            Some((column.name.clone(), identifier.clone()))
-        });
-        let columns: BTreeMap<String, String> = columns.collect::<Option<_>>()?;
-        columns.contains_key(&link.column.name).then_some(columns)
-    }
-
-    fn explain_guess(&self, link: &'a Link<'a>, rule: Option<&TableErasure>) -> String {
-        let mut sentences = vec![describe(link)];
-        sentences.extend(self.ownership.find_ambiguity(link));
-        if rule.is_some_and(|rule| rule.clear_columns.is_empty()) {
-            sentences.extend(self.ownership.collect_deletions(link, 1, &mut Vec::new()));
-        }
-        if sentences.len() == 1 && self.has_active_rule(link.parent) {
-            sentences.push(match link.parent.oid == self.subject.table.oid {
-                true => {
-                    format!("The target has no room for it within the limit of {MAX_RULES} rules.")
-                }
-                false => "The referenced rows are kept, so these may be needed too.".into(),
-            });
-        }
-        if let Some(columns) = link
-            .child
-            .list_columns(Column::is_personal)
-            .filter(|_| !self.has_active_rule(link.child))
-        {
-            sentences.push(format!("Personal data: {columns}."));
-        }
-        if rule.is_none() {
-            sentences.push("No rule can follow this reference.".into());
-        } else if !self.has_active_rule(link.parent) {
-            sentences.push(format!("Needs the rule for {}.", link.parent.name));
-        }
-        sentences.join(" ")
-    }
-
-    fn add_parents(&mut self) {
-        for parent in &self.schema.tables {
-            let names: Vec<String> = parent
-                .columns
+    /// Starts with deleting everything, and keeps one table after another until no reference dangles.
+    fn choose_deletions(&mut self) {
+        let new = Vec::from_iter(
+            self.ownership
+                .tables
                 .iter()
-                .map(|column| column.name.clone())
-                .collect();
-            for link in self.links.incoming(parent.oid) {
-                if self.owned.get(&link.child.oid) != Some(&true)
-                    || self.owned.contains_key(&parent.oid)
-                    || !link.is_declared()
+                .filter(|table| !matches!(self.ownership.routes(table), [Route::Existing])),
+        );
+        self.deleted.extend(new.iter().map(|table| table.oid));
+        loop {
+            let count = self.blockers.len();
+            for table in new.iter().rev() {
+                if self.deleted.contains(&table.oid)
+                    && let Some(blocker) = self.find_blocker(table)
                 {
-                    continue;
+                    self.deleted.remove(&table.oid);
+                    self.blockers.insert(table.oid, blocker);
                 }
-                // The coverage scan reports the parents of active rules by its own, broader test.
-                let scanned = || {
-                    personal_data_indicator(&parent.name, &names)
-                        .filter(|_| self.has_active_rule(link.child))
-                };
-                let Some(indication) = parent.list_columns(Column::is_personal).or_else(scanned)
-                else {
-                    continue;
-                };
-                let reason = format!(
-                    "{}.{} refers to it, and it may hold personal data ({indication}). Erase the rows only if they describe the data \
-                     subject. Workers keep a row that others still refer to.",
-                    link.child.name, link.column.name
-                );
-                let rule = TableErasure {
-                    referenced_by: link.join_to(link.child),
-                    ..empty_rule(parent)
-                };
-                // The referencing row may be kept, and would then block a deletion.
-                let rule = anonymize(self.schema, parent, rule.clone()).unwrap_or(rule);
-                let leaves_tenant = SchemaPattern::split(&link.child.name).is_some()
-                    && link.child.schema != parent.schema;
-                self.add_decision(
-                    parent,
-                    reason,
-                    (link.is_joinable() && !leaves_tenant).then_some(rule),
-                );
+            }
+            if self.blockers.len() == count {
+                return;
             }
         }
     }
 
-    fn add_unlinked_tables(&mut self) {
-        let listed: BTreeSet<u32> = self.entries.iter().map(|(table, _)| table.oid).collect();
-        let owned = self
-            .schema
-            .tables
-            .iter()
-            .filter(|table| self.owned.contains_key(&table.oid));
-        let owned: BTreeMap<Vec<String>, &Table> =
-            owned.map(|table| (table.name_words(), table)).collect();
-        for table in self
-            .schema
-            .tables
-            .iter()
-            .filter(|table| !listed.contains(&table.oid))
-        {
-            let mut reason = if let Some(columns) = table.list_columns(Column::is_personal) {
-                format!("may hold personal data in {columns}")
-            } else if let Some(columns) = table.list_columns(Column::is_free_text) {
-                format!("has free text or JSON in {columns}")
-            } else if table.holds_people() || table.records_activity() {
-                "is named like a record of people or their activity".into()
-            } else if self.links.incoming(table.oid).is_empty()
-                && let Some(original) = table
-                    .name_words()
-                    .split_last()
-                    .and_then(|(_, stem)| owned.get(stem))
-            {
-                format!("is named like a copy or an extension of {}", original.name)
-            } else {
-                continue;
-            };
-            reason.push_str(", but has no link to the data subject's rows.");
-            let rule = table
-                .columns
+    fn find_blocker(&self, table: &Table) -> Option<String> {
+        let is_financial = |table| self.topic(table) == Topic::Financial;
+        if is_financial(table)
+            || self
+                .ownership
+                .routes(table)
                 .iter()
-                .find(|column| column.is_email())
-                .map(|column| {
-                    reason.push_str(" With this rule, every request needs an email address.");
+                .any(|route| matches!(route, Route::Child(link) if is_financial(link.parent)))
+        {
+            return Some("a financial record".into());
+        } else if table.has_delete_trigger {
+            return Some("a deletion fires a trigger".into());
+        }
+        let remaining = self
+            .evidence
+            .links
+            .incoming(table.oid)
+            .iter()
+            .find(|link| {
+                let is_cascade = link.source == LinkSource::ForeignKey(OnDelete::Cascade);
+                // A deletion must not depend on a rule that the user may leave out.
+                let is_assured = |topic: Topic| {
+                    self.accepts_all
+                        || !topic.is_question()
+                        || self.topic(table).is_question()
+                            && (topic == Topic::DependentRows || !is_cascade)
+                };
+                !self.find_remover(link).is_some_and(is_assured)
+            })?;
+        Some(format!(
+            "{}.{} refers to it",
+            remaining.child.name, remaining.column.name
+        ))
+    }
+
+    /// Returns the topic of the rule that removes the references along a link, if its parent is deleted.
+    fn find_remover(&self, link: &Link<'_>) -> Option<Topic> {
+        if self.is_owner_link(link) {
+            (self.deleted.contains(&link.child.oid)
+                || self.unlink(link).is_some() && !self.evidence.anonymize(link.child).is_empty())
+            .then(|| self.topic(link.child))
+        } else if matches!(self.ownership.routes(link.parent), [Route::Parent(_), ..]) {
+            (link.is_declared() && self.deleted.contains(&link.child.oid))
+                .then(|| self.topic(link.child))
+        } else {
+            (self.unlink(link).is_some() || self.is_edge(link)).then_some(Topic::References)
+        }
+    }
+
+    fn is_owner_link(&self, link: &Link<'_>) -> bool {
+        self.ownership
+            .routes(link.child)
+            .iter()
+            .any(|route| matches!(route, Route::Child(own) if own.is_same(link)))
+    }
+
+    /// Returns whether the child rows only connect two other rows, neither of which is an account.
+    fn is_edge(&self, link: &Link<'_>) -> bool {
+        let (child, links) = (link.child, self.evidence.links.outgoing(link.child.oid));
+        let is_key = |column: &Column| {
+            child.id_column() == Some(column)
+                || column.class() == TypeClass::Time
+                || links.iter().any(|link| link.columns.contains(&column))
+        };
+        link.is_declared()
+            && link.is_mandatory()
+            && link.is_joinable()
+            && self.deleted.contains(&child.oid)
+            && child.columns.iter().all(is_key)
+            && self.evidence.links.incoming(child.oid).is_empty()
+            && links
+                .iter()
+                .all(|link| !self.ownership.accounts.contains(&link.parent.oid))
+    }
+
+    /// Returns how to remove a reference to an account from a row that stays.
+    fn unlink<'l>(&self, link: &Link<'l>) -> Option<Clearing<'l>> {
+        let accounts = &self.ownership.accounts;
+        // MySQL could not order two tables that follow each other.
+        let is_cycle =
+            link.child.oid == self.evidence.subject.table.oid && link.parent.oid != link.child.oid;
+        (accounts.contains(&link.parent.oid)
+            && !is_cycle
+            && link.is_joinable()
+            && self.evidence.select_children(link).is_some()
+            && link.child.kind == TableKind::Table)
+            .then(|| self.evidence.clear(link.child, link.column))?
+    }
+
+    /// Returns whether references along a link must go, because their parent does or because they hold its name.
+    fn must_unlink(&self, link: &Link<'_>) -> bool {
+        self.deleted.contains(&link.parent.oid)
+            || link.column.class() == TypeClass::Text
+                && !self
+                    .evidence
+                    .sample
+                    .profile(link.child, link.column)
+                    .is_opaque()
+    }
+
+    fn own_rules(&self, table: &'a Table) -> Vec<Proposal<TableErasure>> {
+        let (mut selections, mut cleared) = (Vec::new(), self.evidence.anonymize(table));
+        let topic = self.topic(table);
+        if cleared.is_empty()
+            && self
+                .evidence
+                .links
+                .incoming(table.oid)
+                .iter()
+                .any(|link| self.is_owner_link(link))
+        {
+            // Other rules can follow only a table that has a rule, and a rule must clear something.
+            cleared.extend(
+                table
+                    .columns
+                    .iter()
+                    .filter(|c| c.class() == TypeClass::Time && topic != Topic::Financial)
+                    .find_map(|c| self.evidence.clear(table, c)),
+            );
+        }
+        for route in self.ownership.routes(table) {
+            match *route {
+                Route::Existing => {}
+                Route::Subject => selections.push((
+                    topic,
                     TableErasure {
-                        columns: [(column.name.clone(), "email".into())].into(),
-                        compare: vec![Comparison {
-                            column: column.name.clone(),
-                            like: ComparisonMode::AnyCase,
-                            country_code: None,
-                        }],
+                        columns: self.evidence.subject.key.clone(),
                         ..empty_rule(table)
-                    }
-                });
-            self.add_decision(table, reason, rule);
+                    },
+                    None,
+                )),
+                Route::Address(column) => {
+                    selections.push((topic, select_by_address(table, column), None))
+                }
+                Route::Parent(link) => selections.push((
+                    topic,
+                    TableErasure {
+                        referenced_by: link.join_to(link.child),
+                        parent_key: link.key.map(|key| key.name.clone()),
+                        ..empty_rule(table)
+                    },
+                    describe(link),
+                )),
+                Route::Child(link) => {
+                    selections.extend(
+                        self.evidence
+                            .select_children(link)
+                            .map(|rule| (topic, rule, describe(link))),
+                    );
+                    cleared.extend(self.unlink(link).filter(|clearing| {
+                        self.must_unlink(link) && !cleared.is_empty() && !cleared.contains(clearing)
+                    }));
+                    // The rows of guests have an address instead of an account.
+                    let has_guests = !link.column.not_null
+                        && self.ownership.accounts.contains(&link.parent.oid)
+                        && !self.ownership.accounts.contains(&table.oid);
+                    let addresses = table.columns.iter().filter(|c| {
+                        has_guests
+                            && self.evidence.is_address(table, c)
+                            && ["email", "guestemail"].contains(&normalize_name(&c.name).as_str())
+                    });
+                    selections.extend(
+                        addresses.map(|column| {
+                            (Topic::Addresses, select_by_address(table, column), None)
+                        }),
+                    );
+                }
+            }
         }
+        let blocker = self
+            .blockers
+            .get(&table.oid)
+            .map(|blocker| format!("anonymized: {blocker}"));
+        let proposals = selections
+            .into_iter()
+            .flat_map(|(topic, selection, evidence)| {
+                let rules = if blocker.is_some() {
+                    to_rules(&selection, &cleared)
+                } else {
+                    vec![selection]
+                };
+                let note = Vec::from_iter(evidence.into_iter().chain(blocker.clone())).join("; ");
+                rules.into_iter().map(move |item| Proposal {
+                    topic,
+                    note: note.clone(),
+                    item,
+                })
+            });
+        proposals.collect()
     }
 
-    fn finish(self) -> Draft {
-        let (mut identifiers, mut withhold) = (Vec::new(), Vec::new());
-        for (table, entry) in &self.entries {
-            let Some(rule) = &entry.rule else { continue };
-            identifiers.extend(rule.columns.values().cloned());
-            // `withhold` has no schema patterns, but a name without a schema matches every schema.
-            let name =
-                SchemaPattern::split(&table.name).map_or(table.name.as_str(), |(_, name)| name);
-            let secrets = table
-                .columns
-                .iter()
-                .filter(|c| c.is_secret() && is_valid_name(&c.name));
-            withhold
-                .extend(secrets.map(|c| format!("{name}.{}", table_name::join("", "", &c.name))));
-        }
-        let lookup = account_lookup::propose(self.subject);
-        identifiers.extend(lookup.as_ref().map(|_| "email".to_owned()));
-        for names in [&mut identifiers, &mut withhold] {
-            let mut seen = BTreeSet::new();
-            names.retain(|name| seen.insert(name.clone()));
-        }
-        withhold.truncate(MAX_WITHHELD);
-        Draft {
-            identifiers,
-            withhold,
-            lookup,
-            entries: self.entries.into_iter().map(|(_, entry)| entry).collect(),
-        }
+    /// Returns the rules that remove other rows' references to the data subject's rows in `parent`.
+    fn reference_rules(&self, parent: &Table) -> Vec<Proposal<TableErasure>> {
+        let links = self
+            .evidence
+            .links
+            .incoming(parent.oid)
+            .iter()
+            .filter(|link| !self.is_owner_link(link));
+        let proposals = links.filter_map(|link| {
+            let selection = self.evidence.select_children(link)?;
+            let item = match self.unlink(link) {
+                Some(clearing) => to_rules(&selection, &[clearing]).pop()?,
+                None => (self.deleted.contains(&parent.oid)
+                    && self.is_edge(link)
+                    && self.topic(parent) != Topic::Parts)
+                    .then_some(selection)?,
+            };
+            Some(Proposal {
+                topic: Topic::References,
+                note: describe(link).unwrap_or_default(),
+                item,
+            })
+        });
+        proposals.collect()
     }
-}
-
-/// Returns whether the child rows appear to add information about the owner of their parent.
-fn adds_content(link: &Link<'_>) -> bool {
-    is_role(&link.column.referent().0)
-        || link
-            .child
-            .name_words()
-            .starts_with(&link.parent.name_words())
-        || link.child.columns.iter().any(Column::is_content)
 }

@@ -6,6 +6,7 @@ use super::{DraftError, MAX_KEY_COLUMNS};
 use crate::schema::{Column, Schema, Table, TypeClass, is_valid_name};
 use crate::secret_names::split_words;
 use crate::table_name_matching::is_generic;
+use domicile_api::rights_targets::TableErasure;
 use domicile_api::schema_pattern::SchemaPattern;
 use domicile_api::table_name;
 
@@ -20,9 +21,29 @@ pub struct SubjectTable<'a> {
 }
 
 impl<'a> SubjectTable<'a> {
-    pub fn find(schema: &'a Schema, name: Option<&str>) -> Result<Self, DraftError> {
+    pub fn find(
+        schema: &'a Schema,
+        name: Option<&str>,
+        existing: &[TableErasure],
+    ) -> Result<Self, DraftError> {
         let table = name.and_then(|name| schema.find_table(name));
         let table = table.ok_or_else(|| unknown_table_error(schema, name))?;
+        if !is_valid_name(&table.name) {
+            return Err(DraftError(format!(
+                "the name of table {} has a character that rules do not allow. Rename the table",
+                table.name
+            )));
+        } else if let Some(rule) = existing.iter().find(|rule| {
+            !rule.columns.is_empty()
+                && schema
+                    .find_table(&rule.table)
+                    .is_some_and(|t| t.oid == table.oid)
+        }) {
+            return Ok(Self {
+                table,
+                key: rule.columns.clone(),
+            });
+        }
         let columns = find_key(schema, table)?;
         let mut key = BTreeMap::new();
         for (index, column) in columns.iter().enumerate() {

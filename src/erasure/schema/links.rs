@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::MAX_KEY_COLUMNS;
-use super::vocabulary::is_role;
+use super::vocabulary::{OWNER_ROLES, is_role};
 use super::{Column, Schema, Table, TypeClass, is_valid_name};
 use crate::polymorphic_columns::{GENERIC_ENTITIES, discriminator_column};
 use crate::rule_graph::OnDelete;
@@ -17,6 +17,8 @@ pub enum LinkSource<'a> {
     /// A foreign key to a partition or an inheritance child of the parent.
     DescendantKey,
     Name,
+    /// Sampled values of the column are keys of the parent.
+    Values,
     /// An ID column for several entity types, with the column that holds the type.
     Polymorphic(&'a Column),
 }
@@ -30,9 +32,75 @@ pub struct Link<'a> {
     /// The one of `columns` that names the relation: `manager_id` in `(tenant_id, manager_id)`.
     pub column: &'a Column,
     pub source: LinkSource<'a>,
+    /// The parent's unique column, unless a foreign key names it.
+    pub key: Option<&'a Column>,
+    /// The type that a polymorphic column has for this parent.
+    pub filter: Option<(&'a Column, String)>,
+    /// The number of sampled values, and of those that the parent has.
+    pub tested: usize,
+    pub matched: usize,
 }
 
-impl Link<'_> {
+impl<'a> Link<'a> {
+    pub fn new(
+        child: &'a Table,
+        column: &'a Column,
+        parent: &'a Table,
+        source: LinkSource<'a>,
+    ) -> Self {
+        let unique = || {
+            parent
+                .columns
+                .iter()
+                .filter(|c| c.unique && c.class() == column.class() && !c.is_secret())
+        };
+        let key = unique()
+            .find(|c| c.name == column.name)
+            .or(parent.id_column())
+            .or_else(|| unique().next().filter(|_| parent.primary_key.is_empty()));
+        Self {
+            child,
+            parent,
+            columns: vec![column],
+            column,
+            source,
+            key,
+            filter: None,
+            tested: 0,
+            matched: 0,
+        }
+    }
+
+    pub fn is_confirmed(&self) -> bool {
+        self.is_declared() || self.matched * 2 > self.tested
+    }
+
+    /// Returns whether the column is named after its parent or extends it one-to-one, as opposed to naming a role.
+    pub fn names_parent(&self) -> bool {
+        let (role, words) = (self.role(), self.parent.name_words());
+        role == words.concat()
+            || words.contains(&role)
+            || self.parent.column_prefix() == Some(&role)
+            || role.is_empty() && self.column.unique
+            || self
+                .key
+                .or(self.parent.id_column())
+                .is_some_and(|key| key.name == self.column.name)
+    }
+
+    pub fn names_owner(&self) -> bool {
+        self.names_parent() || OWNER_ROLES.contains(self.role().as_str())
+    }
+
+    /// Returns whether the child table is named after its parent, as `order_lines` is.
+    pub fn extends_parent(&self) -> bool {
+        let noun = self.parent.noun();
+        self.child
+            .name_words()
+            .iter()
+            .any(|word| word.starts_with(&noun))
+    }
+
     pub fn is_declared(&self) -> bool {
         matches!(
             self.source,
@@ -43,6 +111,7 @@ impl Link<'_> {
     pub fn is_same(&self, other: &Self) -> bool {
         (self.child.oid, self.parent.oid) == (other.child.oid, other.parent.oid)
             && self.columns == other.columns
+            && self.filter == other.filter
     }
 
     /// Returns whether a child row cannot outlive its parent.
@@ -73,10 +142,9 @@ impl Link<'_> {
             LinkSource::DescendantKey => false,
             _ => {
                 self.column.is_matchable()
-                    && self
-                        .parent
-                        .id_column()
-                        .is_some_and(|id| id.class() == self.column.class())
+                    && self.key.is_some_and(|key| {
+                        key.class() == self.column.class() && is_valid_name(&key.name)
+                    })
             }
         };
         let leaves_tenant = SchemaPattern::split(&self.parent.name).is_some()
@@ -117,13 +185,7 @@ impl<'a> Links<'a> {
                     .iter()
                     .any(|link| link.columns.contains(&column));
                 if !is_declared && let Some((parent, source)) = names.guess_parent(child, column) {
-                    links.add(Link {
-                        child,
-                        parent,
-                        columns: vec![column],
-                        column,
-                        source,
-                    });
+                    links.add(Link::new(child, column, parent, source));
                 }
             }
         }
@@ -163,11 +225,9 @@ impl<'a> Links<'a> {
                 .chain(direct)
             {
                 self.add(Link {
-                    child,
-                    parent,
                     columns: columns.clone(),
-                    column,
-                    source,
+                    key: None,
+                    ..Link::new(child, column, parent, source)
                 });
             }
         }
@@ -187,6 +247,14 @@ impl<'a> Links<'a> {
 
     pub fn outgoing(&self, table: u32) -> &[Link<'a>] {
         self.outgoing.get(&table).map_or(&[], Vec::as_slice)
+    }
+}
+
+impl<'a> FromIterator<Link<'a>> for Links<'a> {
+    fn from_iter<I: IntoIterator<Item = Link<'a>>>(all: I) -> Self {
+        let mut links = Self::default();
+        all.into_iter().for_each(|link| links.add(link));
+        links
     }
 }
 

@@ -66,6 +66,18 @@ pub static SHARED_TABLES: Terms = terms!(
 );
 pub static FINANCIAL_TABLES: Terms =
     terms!("invoice payment refund receipt payout transaction ledger");
+/// Tables that can stand for a person next to the table of data subjects.
+pub static ACCOUNT_TABLES: Terms = terms!("account actor profile principal member");
+pub static AUTHORED_TABLES: Terms =
+    terms!("comment message note post review reply answer feedback");
+/// Records of the dealings with one person.
+pub static PRIVATE_TABLES: Terms =
+    terms!("order cart basket booking reservation purchase subscription");
+/// Tables that hold a part of the row that refers to them.
+pub static PART_TABLES: Terms = terms!("comment content text profile signature");
+/// Final words of the columns that name an entry of a catalog.
+static LABELS: Terms =
+    terms!("name code slug label title key version id app model locale language");
 static FILE_TABLES: Terms = terms!("file image photo picture avatar blob attachment upload");
 /// Tables that tend to hold serialized data about users.
 static ACTIVITY_TABLES: Terms = terms!("session audit log history job queue outbox inbox token ip");
@@ -130,7 +142,7 @@ impl Table {
     pub(crate) fn column_prefix(&self) -> Option<&str> {
         let mut prefixes = self.columns.iter().map(|c| Some(c.name.split_once('_')?.0));
         let first = prefixes.next()??;
-        let is_abbreviation = first.len() <= 3 || self.bare_name.starts_with(first);
+        let is_abbreviation = first.len() <= 3 || self.bare_name.get(..3) == first.get(..3);
         (is_abbreviation && self.columns.len() > 1 && prefixes.all(|p| p == Some(first)))
             .then_some(first)
     }
@@ -228,6 +240,18 @@ impl Column {
 
     pub(crate) fn is_secret(&self) -> bool {
         !matches!(self.class(), TypeClass::Boolean | TypeClass::Time) && is_secret_name(&self.name)
+    }
+
+    pub(crate) fn is_metadata(&self) -> bool {
+        self.type_name == "enum"
+            || ends_with_term(&self.name_words(), &METADATA)
+                && !["id", "subject"]
+                    .iter()
+                    .any(|end| self.name.to_lowercase().ends_with(end))
+    }
+
+    pub(crate) fn is_label(&self) -> bool {
+        self.is_text_named(&LABELS) && !self.is_personal() && !self.is_secret()
     }
 
     pub(crate) fn is_free_text(&self) -> bool {

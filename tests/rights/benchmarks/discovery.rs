@@ -2,19 +2,18 @@
 
 use std::time::Instant;
 
-use domicile::erasure::discovery::WorkflowSettings;
 use domicile_test_support::bench_results::{BenchResult, format_table};
 
 use super::{env_or, write_results};
-use crate::connectors::postgres::postgres_with_schema;
-use crate::discovery_corpus::{assert_acceptable, draft_rules, evaluate};
+use crate::connectors::sql_fixture::SqlFixture;
+use crate::discovery_corpus::{assert_acceptable, evaluate};
 
-/// Measures the time from connecting until the YAML is complete. A quarter of the tables each refer
+/// Measures the time that `discover` takes. A quarter of the tables each refer
 /// to the data subjects by foreign key, through another table, by name alone, and not at all.
 async fn measure_thousand_tables() -> BenchResult {
     let fixture =
-        postgres_with_schema("CREATE TABLE users (id bigint PRIMARY KEY, email text)").await;
-    let client = fixture.server.connect_as_superuser().await;
+        SqlFixture::postgresql("CREATE TABLE users (id bigint PRIMARY KEY, email text)").await;
+    let client = fixture.as_postgresql().server.connect_as_superuser().await;
     for n in 1..1000 {
         let link = match n % 4 {
             1 => "user_id bigint NOT NULL REFERENCES users".to_owned(),
@@ -31,10 +30,9 @@ async fn measure_thousand_tables() -> BenchResult {
     let mut seconds = Vec::new();
     for _ in 0..env_or("RUNS", 5) {
         let start = Instant::now();
-        let draft = draft_rules(&fixture, "users").await.unwrap();
-        let yaml = draft.to_yaml(&WorkflowSettings::default());
+        let yaml = fixture.discover("--subject users", "").unwrap();
         seconds.push(start.elapsed().as_secs_f64());
-        for n in (1..1000).filter(|n| n % 4 != 0) {
+        for n in 1..1000 {
             assert!(
                 yaml.contains(&format!("table{n}")),
                 "the draft omits table{n}"
@@ -44,7 +42,7 @@ async fn measure_thousand_tables() -> BenchResult {
     BenchResult::new("discovery/1000-tables", "s", &seconds).unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "make bench-rights"]
 async fn drafts() {
     let mut results = evaluate().await;

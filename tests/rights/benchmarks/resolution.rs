@@ -3,20 +3,18 @@
 //!
 //! Address `n` can have two accounts, with the IDs `10 n + 1` and `10 n + 2`.
 
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use domicile::api::names::rights::{Role, role};
 use domicile_test_support::bench_results::{BenchResult, format_table};
 use serde_json::{Value, from_value, json};
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 
 use super::write_results;
 use crate::connectors::postgres::{PostgresFixture, postgres_with_schema, rule, target};
 use crate::connectors::redis::write_url;
-use crate::gateway::fixture::{CANARY, GatewayFixture, RunningGateway, WORKFLOW};
+use crate::gateway::fixture::{CANARY, GatewayFixture, RunningGateway};
 use crate::postgres_server::PORT;
-use crate::servers::domicile_binary;
+use crate::verification::deployment::spawn_worker;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(240);
@@ -118,33 +116,6 @@ impl Scenario {
         }
     }
 
-    fn spawn_worker(&self) -> Child {
-        let dir = self.fixture.dir.path();
-        let log = std::fs::File::options()
-            .create(true)
-            .append(true)
-            .open(dir.join("worker.log"))
-            .unwrap();
-        Command::new(domicile_binary())
-            .current_dir(dir)
-            .args([
-                "worker",
-                "--region=here",
-                "--name=worker",
-                "--config=workflow.json",
-                "--keys=keys",
-                "--targets=.",
-                "--listen=127.0.0.1:0",
-            ])
-            .arg(format!("--tls={}", role(WORKFLOW, Role::Worker)))
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .kill_on_drop(true)
-            .spawn()
-            .unwrap()
-    }
-
     fn worker_log(&self) -> String {
         std::fs::read_to_string(self.fixture.dir.path().join("worker.log")).unwrap()
     }
@@ -156,7 +127,7 @@ impl Scenario {
         while ledger.query_opt(sql, &[]).await.unwrap().is_some() {
             assert!(started_at.elapsed() < IDLE_TIMEOUT, "{}", self.worker_log());
             while self.workers.len() < 2 {
-                self.workers.push(self.spawn_worker());
+                self.workers.push(spawn_worker(&self.fixture));
             }
             if let Some(kills) = self.kills.as_mut().filter(|_| rand::random_ratio(1, 25)) {
                 self.workers

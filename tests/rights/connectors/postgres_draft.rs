@@ -5,14 +5,14 @@ use std::path::Path;
 use domicile::api::RightsWorkflow;
 use domicile::api::rights_targets::TableErasure;
 
-use domicile::erasure::discovery::{self, Draft, WorkflowSettings};
+use domicile::erasure::discovery::{self, Draft, DraftOptions, Topic, WorkflowSettings};
 use domicile::erasure::{Connector as _, ConnectorLimits, PostgreSqlConnector, Subject};
 use domicile::requests::model::Severity;
 use kube::CustomResourceExt as _;
 use kube_cel::{Validator, compile_schema};
-use serde_json::Value;
 
 use super::postgres::{PostgresFixture, WORKER_ROLE, postgres_with_schema, target};
+use super::sql_fixture::to_settings;
 use super::suite::{TargetFixture, assert_absent, erase_ok, identifiers};
 
 fn build_connector(fixture: &PostgresFixture, rules: &[TableErasure]) -> PostgreSqlConnector {
@@ -31,29 +31,34 @@ fn build_connector(fixture: &PostgresFixture, rules: &[TableErasure]) -> Postgre
 }
 
 async fn draft(fixture: &PostgresFixture, subject: &str) -> Result<Draft, discovery::DraftError> {
-    let schema = build_connector(fixture, &[]).read_schema().await.unwrap();
-    discovery::draft(&schema, Some(subject))
+    let options = DraftOptions {
+        subject: Some(subject),
+
+        ..DraftOptions::default()
+    };
+    discovery::draft(&build_connector(fixture, &[]), options).await
 }
 
 fn list_tables(draft: &Draft, active: bool) -> String {
-    let entries = draft.entries.iter().filter(|entry| entry.active == active);
-    let mut tables: Vec<&str> = entries.map(|entry| entry.table.as_str()).collect();
+    let entries = draft
+        .erase
+        .iter()
+        .filter(|entry| draft.is_active(entry.topic) == active);
+    let mut tables: Vec<&str> = entries.map(|entry| entry.item.table.as_str()).collect();
     tables.sort_unstable();
     tables.dedup();
     tables.join(" ")
 }
 
 fn parse_rules(yaml: &str) -> Vec<TableErasure> {
-    let value: Value = serde_yaml::from_str(yaml).unwrap();
-    let mut workflow: RightsWorkflow = serde_json::from_value(value).unwrap();
-    workflow.spec.targets.remove(0).postgresql.unwrap().erase
+    serde_json::from_value(to_settings(yaml)["erase"].take()).unwrap()
 }
 
 /// Returns the active and guessed rules, after checking that the YAML holds exactly those.
 fn uncomment_all(draft: &Draft) -> Vec<TableErasure> {
     let yaml = draft.to_yaml(&WorkflowSettings::default());
     assert_eq!(parse_rules(&yaml), draft.rules(), "{yaml}");
-    let rules = Vec::from_iter(draft.entries.iter().filter_map(|entry| entry.rule.clone()));
+    let rules = Vec::from_iter(draft.erase.iter().map(|entry| entry.item.clone()));
     assert_eq!(
         parse_rules(&yaml.replace("  # - {table:", "  - {table:")),
         rules,
@@ -67,7 +72,7 @@ async fn assert_resolves_eva(fixture: &PostgresFixture, draft: &Draft, active: b
     let yaml = draft.to_yaml(&WorkflowSettings::default());
     let parse = |yaml: &str| serde_yaml::from_str::<RightsWorkflow>(yaml).unwrap().spec;
     assert_eq!(parse(&yaml).resolve.is_some(), active, "{yaml}");
-    assert_eq!(yaml.contains("DECIDE resolve"), !active, "{yaml}");
+    assert_eq!(yaml.contains("DECIDE: With this lookup"), !active, "{yaml}");
     let spec = parse(&yaml.replace("# resolve:", "resolve:"));
     assert_eq!(spec.identifiers, ["userId", "email"]);
     let lookup = spec.resolve.unwrap();
@@ -150,16 +155,22 @@ async fn active_rules_change_no_row_of_another_subject() {
     );
     assert_eq!(
         list_tables(&draft, false),
-        "addresses answers comments customers files friendships invoices likes mentions posts sales seats teams tickets trips users"
+        "addresses friendships mentions sales tickets users"
     );
     assert_eq!(draft.withhold, ["users.password"]);
     assert_eq!(draft.rules()[0].clear_with["password"], "{random}");
-    assert!(
-        draft
-            .entries
-            .iter()
-            .any(|entry| entry.reason.contains("keep phone, username"))
-    );
+    let yaml = draft.to_yaml(&WorkflowSettings::default());
+    for entry in [
+        "users, columns: [phone, username]",
+        "answers",
+        "files",
+        "posts",
+    ] {
+        assert!(
+            yaml.contains(&format!("{{table: {entry}, subjectData: Possible}}")),
+            "{entry}: {yaml}"
+        );
+    }
     uncomment_all(&draft);
     assert_resolves_eva(&fixture, &draft, true).await;
     assert_erases_only_eva(&fixture, &draft, &[("userId", "1")]).await;
@@ -213,24 +224,24 @@ async fn guesses_from_names_run_when_uncommented() {
             .iter()
             .any(|rule| rule.clear_columns == ["assigned_to_id"])
     );
-    for entry in &mut draft.entries {
-        entry.active = true;
+    for entry in &mut draft.erase {
+        entry.topic = Topic::OwnRows;
     }
     assert_erases_only_eva(&fixture, &draft, &[("userId", "1"), ("email", "eva@x")]).await;
 }
 
 #[tokio::test]
-async fn draft_keeps_names_as_text_and_stays_within_rule_limit() {
+async fn draft_keeps_names_as_text_in_a_rules_file() {
     let fixture = postgres_with_schema(
         "CREATE TABLE \"no\" (id int PRIMARY KEY, \"name: #1\" text);
          CREATE TABLE \"a.\"\"b}\\\u{2028}\" (no_id int NOT NULL REFERENCES \"no\");
          CREATE TABLE \"b\nkind: Pod\u{1b}\" (no_id int NOT NULL REFERENCES \"no\");
          DO 'BEGIN FOR n IN 1..64 LOOP EXECUTE format(''CREATE TABLE t%s (no_id int NOT NULL REFERENCES no)'', n); END LOOP; END';
-         INSERT INTO \"no\" VALUES (1, 'Eva'); INSERT INTO t9 VALUES (1)",
+         INSERT INTO \"no\" VALUES (1, 'Eva')",
     )
     .await;
     let draft = draft(&fixture, "no").await.unwrap();
-    assert_eq!((draft.rules().len(), draft.decisions()), (64, 3));
+    assert_eq!((draft.rules().len(), draft.decisions()), (66, 0));
     assert_eq!(uncomment_all(&draft).len(), 66);
     assert!(
         !draft

@@ -1,5 +1,8 @@
 //! One interface to a PostgreSQL and a MariaDB server, for the features that both share.
 
+use std::fs::File;
+use std::process::Command;
+
 use domicile::api::rights_targets::Resolution;
 use domicile::connectors::target_check::{TargetChecker, TargetContext};
 use domicile::connectors::{Connector, ConnectorLimits};
@@ -9,6 +12,8 @@ use serde_json::{Value, json};
 
 use super::mysql::{self, MariaDbFixture};
 use super::postgres::{self, PostgresFixture, postgres_with_schema};
+use crate::postgres_server::PORT;
+use crate::servers::{domicile_binary, temp_dir};
 
 pub enum SqlFixture {
     PostgreSql(Box<PostgresFixture>),
@@ -17,7 +22,62 @@ pub enum SqlFixture {
 
 impl SqlFixture {
     pub async fn postgresql(schema: &str) -> Self {
-        Self::PostgreSql(postgres_with_schema(schema).await.into())
+        let login = "CREATE ROLE eraser LOGIN PASSWORD 'secret' IN ROLE pg_read_all_data, pg_write_all_data";
+        Self::PostgreSql(
+            postgres_with_schema(&format!("{login}; {schema}"))
+                .await
+                .into(),
+        )
+    }
+
+    pub fn as_postgresql(&self) -> &PostgresFixture {
+        let Self::PostgreSql(fixture) = self else {
+            panic!("not a PostgreSQL server")
+        };
+        fixture
+    }
+
+    pub fn url(&self) -> String {
+        match self {
+            Self::PostgreSql(fixture) => format!(
+                "postgresql://eraser:secret@{}:{PORT}/app",
+                fixture.server.address
+            ),
+            Self::MariaDb(fixture) => {
+                std::fs::read_to_string(fixture.credentials.path().join("shop/url")).unwrap()
+            }
+        }
+    }
+
+    pub fn ca(&self) -> &str {
+        match self {
+            Self::PostgreSql(fixture) => &fixture.ca.pem,
+            Self::MariaDb(fixture) => &fixture.ca.pem,
+        }
+    }
+
+    /// Runs `discover`, and returns its output. If it fails, that includes the standard error.
+    pub fn discover(&self, arguments: &str, input: &str) -> Result<String, String> {
+        let dir = temp_dir();
+        for (name, content) in [("ca.crt", self.ca()), ("input", input)] {
+            std::fs::write(dir.path().join(name), content).unwrap();
+        }
+        let output = Command::new(domicile_binary())
+            .args(["discover", "--url-env=DB", "--ca-file=ca.crt"])
+            .args(arguments.split(' '))
+            .current_dir(&dir)
+            .env_clear()
+            .env("DB", self.url())
+            .stdin(File::open(dir.path().join("input")).unwrap())
+            .output()
+            .unwrap();
+        let [stdout, stderr] =
+            [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+        if output.status.success() {
+            Ok(stdout)
+        } else {
+            Err(stdout + &stderr)
+        }
     }
 
     pub async fn mariadb(schema: &str) -> Self {
@@ -90,6 +150,27 @@ impl SqlFixture {
                 .await,
         )
     }
+}
+
+/// Returns the rules, the map, the identifiers and the lookup of a draft, for [`SqlFixture::target`].
+pub fn to_settings(draft: &str) -> Value {
+    let documents: Vec<Value> = serde_yaml::from_multiple(draft).unwrap();
+    let spec = &documents.last().unwrap()["spec"];
+    let inline = ["postgresql", "mysql"]
+        .iter()
+        .find_map(|engine| spec["targets"][0].get(engine))
+        .unwrap();
+    let mut settings = documents[0]["data"]["rules.yaml"]
+        .as_str()
+        .map_or(inline.clone(), |file| serde_yaml::from_str(file).unwrap());
+    json_patch::merge(
+        &mut settings,
+        &json!({"identifiers": spec["identifiers"], "resolve": spec["resolve"]}),
+    );
+    if let Some(lookup) = settings.get_mut("resolve") {
+        lookup["target"] = json!("shop");
+    }
+    settings
 }
 
 /// Lists the names of all findings but advice. `!` marks one that blocks erasures, `?` a suspicion, and `=`

@@ -7,6 +7,7 @@
 mod accounts;
 mod appeals;
 mod casework;
+mod data_map;
 pub mod driver;
 mod emails;
 mod legal_holds;
@@ -155,10 +156,10 @@ impl BrowserFixture {
 const EXPAND_DETAILS_JS: &str =
     "for (const details of document.querySelectorAll('details')) details.open = true";
 
-/// Returns the elements that extend beyond the right edge of the viewport.
+/// Returns the elements that extend beyond the right edge of the viewport. A diagram scrolls within its frame.
 const FIND_OVERFLOW_JS: &str = "
     const width = document.documentElement.clientWidth
-    const wide = [...document.body.querySelectorAll('*')].filter(element => element.getBoundingClientRect().right > width + 1)
+    const wide = [...document.body.querySelectorAll('*')].filter(element => !element.closest('.diagram svg') && element.getBoundingClientRect().right > width + 1)
     return wide.map(element => element.outerHTML.slice(0, 200))";
 
 /// Returns the paths of the files in Chromium's home directory that contain `text`, one per line.

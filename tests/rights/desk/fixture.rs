@@ -26,7 +26,7 @@ use crate::ledger::ledger_fixture::{LedgerFixture, two_targets};
 pub const CANARY: &str = "zanzibar.canary";
 
 /// Authenticates every request as the same user.
-struct FixedAuthenticator(User);
+pub struct FixedAuthenticator(pub User);
 
 impl Authenticator for FixedAuthenticator {
     fn authenticate<'a>(&'a self, _: &'a Parts) -> BoxFuture<'a, Result<User, Response>> {
@@ -249,18 +249,16 @@ impl DeskFixture {
     }
 
     pub async fn send(&self, request: Request<Body>) -> PageResponse {
-        let (parts, body) = self
-            .app
-            .clone()
-            .oneshot(request)
-            .await
-            .unwrap()
-            .into_parts();
-        let body = to_bytes(body, 1 << 20).await.unwrap();
-        PageResponse {
-            status: parts.status.as_u16(),
-            headers: parts.headers,
-            text: String::from_utf8_lossy(&body).into_owned(),
-        }
+        send(self.app.clone(), request).await
+    }
+}
+
+pub async fn send(app: Router, request: Request<Body>) -> PageResponse {
+    let (parts, body) = app.oneshot(request).await.unwrap().into_parts();
+    let body = to_bytes(body, 1 << 20).await.unwrap();
+    PageResponse {
+        status: parts.status.as_u16(),
+        headers: parts.headers,
+        text: String::from_utf8_lossy(&body).into_owned(),
     }
 }

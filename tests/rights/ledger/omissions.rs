@@ -440,3 +440,35 @@ async fn new_finding_kinds_are_deferred_until_rules_change_after_upgrade() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn upgrade_from_schema_36_defers_only_the_checks_that_it_adds() {
+    let (mut fixture, targets) = (LedgerFixture::at_version(36).await, two_targets());
+    let insert = "INSERT INTO ledger.target (name, regions, lane, rules, ruled_at) VALUES ('a', ARRAY[$1], (ledger.lanes('{a}', ARRAY[$1]))[1], $2, now())";
+    fixture
+        .superuser
+        .execute(insert, &[&REGION, &targets[0].rules_digest()])
+        .await
+        .unwrap();
+    fixture
+        .postgres
+        .upgrade(&mut fixture.superuser, "w", 36)
+        .await;
+    fixture.worker.publish_targets(1, &targets).await.unwrap();
+    let findings = [
+        history_omission().deferrable(),
+        history_omission()
+            .with_object("avatar")
+            .deferrable_since_49(),
+    ];
+    assert!(fixture.report_findings(&targets[0], &findings).await);
+    let holding = fixture
+        .superuser
+        .query_one(
+            "SELECT name FROM ledger.omission WHERE accepted IS NULL",
+            &[],
+        )
+        .await
+        .unwrap();
+    assert_eq!(holding.get::<_, &str>(0), "audit.history");
+}

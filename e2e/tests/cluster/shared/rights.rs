@@ -41,7 +41,10 @@ async fn check_discovery(scope: &TestNamespace) -> Result<()> {
     };
     let file = tempfile::NamedTempFile::new()?;
     let path = file.path().display().to_string();
-    std::fs::write(&path, discover(&["--subject", "customer"]).await?)?;
+    std::fs::write(
+        &path,
+        discover(&["--subject", "customer", "--sample", "--accept-all"]).await?,
+    )?;
     testbed
         .kubectl(&["apply", "--dry-run=server", "-f", &path])
         .await?;

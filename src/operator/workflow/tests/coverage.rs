@@ -6,8 +6,8 @@ use serde_json::json;
 
 use super::super::ledger_summary::{LedgerSummary, TargetFailure};
 use super::super::report::warning_events;
-use super::cluster_with_requests;
 use super::fake_cluster::FakeCluster;
+use super::{cluster_with_requests, settled_cluster};
 use domicile_api::conditions::{READY, REVIEWED, RULES_COMPLETE, STALLED, TARGETS_READY, reasons};
 use domicile_ledger::LedgerCounts;
 use domicile_requests::model::{Finding, Severity};
@@ -311,4 +311,34 @@ fn emits_warning_event_only_when_reason_first_appears() {
     cluster.ledger.findings.clear();
     settled_condition(&mut cluster, READY);
     assert!(warning_events(&after, &conditions(&cluster)).is_empty());
+}
+
+#[test]
+fn erasures_are_verified_only_by_a_complete_scan_without_open_findings() {
+    let mut cluster = settled_cluster();
+    cluster.update_workflow(|w| {
+        w.spec.targets[0].postgresql.as_mut().unwrap().content_scan = Some(Default::default())
+    });
+    let finding = json!({"kind": "erased-subjects", "table": "log", "column": "line", "rows": 2, "requests": [], "fingerprint": 1});
+    for (last, findings, status, message) in [
+        (json!(null), json!([]), "Unknown", "no scan has finished"),
+        (
+            json!({"limitations": ["log is locked"]}),
+            json!([]),
+            "Unknown",
+            "log is locked",
+        ),
+        (json!({}), json!([finding]), "False", "log.line (rows: 2)"),
+        (json!({}), json!([]), "True", "2027-01-01"),
+    ] {
+        let target = &cluster.observed.workflow.spec.targets[0].name;
+        let scans = json!([{"target": target, "state": "idle", "last": last, "finishedAt": "2027-01-01T00:00:00Z", "findings": findings}]);
+        cluster.ledger.scans = serde_json::from_value(scans).unwrap();
+        cluster.settle();
+        let condition = cluster.condition(domicile_api::conditions::ERASURES_VERIFIED);
+        assert!(
+            condition.0 == status && condition.2.contains(message),
+            "{condition:?}"
+        );
+    }
 }

@@ -1,0 +1,150 @@
+//! Summarizes the sampled values of a column. Performs no I/O.
+
+use std::collections::{BTreeSet, HashMap};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
+use crate::content_scan::tokens::{TokenKind, extract};
+
+/// Fewer values prove nothing about a column.
+pub const MIN_VALUES: usize = 10;
+const MAX_CATEGORIES: usize = 24;
+const MAX_CATEGORY_LENGTH: usize = 64;
+/// A shorter user name would match ordinary words.
+const MIN_MENTION_LENGTH: usize = 6;
+const MAX_SEARCHED_WORDS: usize = 2_000;
+
+fn hash(value: &str) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+}
+
+/// The position of each sampled data subject, by the hashes of their keys and addresses.
+#[derive(Default)]
+pub struct SubjectIndex(HashMap<u64, usize>);
+
+impl SubjectIndex {
+    pub fn add(&mut self, profile: &ColumnProfile) {
+        self.0.extend(
+            profile
+                .hashes
+                .iter()
+                .enumerate()
+                .map(|(row, hash)| (*hash, row)),
+        );
+    }
+}
+
+#[derive(Clone)]
+pub struct ColumnProfile {
+    /// The number of values that are neither NULL nor empty.
+    pub count: usize,
+    /// One for each row.
+    hashes: Vec<u64>,
+    /// The distinct values, as long as they are few and short.
+    categories: Option<BTreeSet<String>>,
+    addresses: usize,
+    documents: usize,
+    opaque: usize,
+    numbers: usize,
+    /// The rows whose value is the key of a data subject, each with that subject.
+    keys: Vec<(usize, usize)>,
+    /// Like `keys`, for a name or an address anywhere in the value.
+    mentions: Vec<(usize, usize)>,
+}
+
+impl ColumnProfile {
+    pub const EMPTY: Self = Self {
+        count: 0,
+        hashes: Vec::new(),
+        categories: Some(BTreeSet::new()),
+        addresses: 0,
+        documents: 0,
+        opaque: 0,
+        numbers: 0,
+        keys: Vec::new(),
+        mentions: Vec::new(),
+    };
+
+    pub fn add(&mut self, value: &str, subjects: &SubjectIndex) {
+        let row = self.hashes.len();
+        self.hashes.push(hash(value));
+        if value.is_empty() {
+            return;
+        }
+        self.count += 1;
+        self.categories.take_if(|categories| {
+            value.len() > MAX_CATEGORY_LENGTH
+                || categories.insert(value.to_owned()) && categories.len() > MAX_CATEGORIES
+        });
+        extract(value, &[TokenKind::Email], |_, address| {
+            self.addresses += usize::from(address == value)
+        });
+        self.documents += usize::from(value.starts_with('{') && value.ends_with('}'));
+        self.opaque += usize::from(is_opaque(value));
+        self.numbers += usize::from(value.parse::<i64>().is_ok());
+        let locate = |text: &str| Some((row, *subjects.0.get(&hash(text))?));
+        self.keys.extend(locate(value));
+        let words = value
+            .split(|c: char| c.is_whitespace() || "\"\\,;<>(){}[]=&/".contains(c))
+            .take(MAX_SEARCHED_WORDS);
+        let words = words
+            .map(|word| word.trim_matches(['.', '\'']))
+            .chain([value])
+            .filter(|word| word.len() >= MIN_MENTION_LENGTH && !is_opaque(word));
+        self.mentions
+            .extend(BTreeSet::from_iter(words.filter_map(locate)));
+    }
+
+    pub fn hashes(&self) -> impl Iterator<Item = u64> {
+        let empty = hash("");
+        self.hashes
+            .iter()
+            .copied()
+            .filter(move |hash| *hash != empty)
+    }
+
+    pub fn categories(&self) -> impl Iterator<Item = &String> {
+        self.categories.iter().flatten()
+    }
+
+    /// Returns whether the column repeats a few values, unless the sample is too small to tell.
+    pub fn is_category(&self) -> Option<bool> {
+        (self.count >= MIN_VALUES).then(|| {
+            self.addresses == 0
+                && self.mentions.is_empty()
+                && self
+                    .categories
+                    .as_ref()
+                    .is_some_and(|c| c.len() * 4 <= self.count)
+        })
+    }
+
+    pub fn holds_addresses(&self) -> bool {
+        self.addresses * 2 > self.count
+    }
+
+    pub fn holds_json(&self) -> bool {
+        self.documents * 2 > self.count
+    }
+
+    pub fn is_numeric(&self) -> bool {
+        self.numbers * 2 > self.count
+    }
+
+    /// Returns whether all values are numbers, UUIDs or digests.
+    pub fn is_opaque(&self) -> bool {
+        self.count > 0 && self.opaque == self.count
+    }
+
+    /// Returns whether a row names a data subject other than the one in its `owner` column.
+    pub fn mentions_others(&self, owner: Option<&Self>) -> bool {
+        self.mentions
+            .iter()
+            .any(|mention| owner.is_none_or(|owner| owner.keys.binary_search(mention).is_err()))
+    }
+}
+
+fn is_opaque(value: &str) -> bool {
+    value
+        .bytes()
+        .all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
+}

@@ -1,0 +1,161 @@
+//! Finds links without foreign keys from sampled values, and drops the guesses that the values contradict.
+//! Performs no I/O.
+
+use std::collections::{BTreeSet, HashMap};
+
+use super::column_profile::MIN_VALUES;
+use super::sample::Sample;
+use super::subject::capitalize;
+use crate::schema::links::{Link, LinkSource, Links};
+use crate::schema::vocabulary::ACCOUNT_TABLES;
+use crate::schema::{Column, Schema, Table, TypeClass};
+use crate::secret_names::split_words;
+
+const MAX_CANDIDATES_PER_COLUMN: usize = 4;
+
+/// Returns the links to test, grouped by child and column, with the most likely parent first. Numbers get no new
+/// candidates, because every sequence contains them.
+pub fn list_candidates<'a>(
+    schema: &'a Schema,
+    subject: &'a Table,
+    sample: &Sample,
+) -> Vec<Link<'a>> {
+    let links = Links::new(schema, subject);
+    let is_distinctive = |table, column: &Column| {
+        let profile = sample.profile(table, column);
+        matches!(column.class(), TypeClass::Text | TypeClass::Uuid) && profile.count > 0 && profile.is_category() != Some(true)
+// A rule compares addresses with the request's, which passes the check for shared addresses.
+&& !profile.holds_addresses() && !profile.is_numeric()
+    };
+    // Of several keys with the same values, the first is the original.
+    let mut keys = Vec::from_iter(
+        schema
+            .tables
+            .iter()
+            .flat_map(|t| t.columns.iter().map(move |c| (t, c)))
+            .filter(|(t, c)| c.unique && is_distinctive(t, c)),
+    );
+    keys.sort_by_cached_key(|(table, key)| {
+        (
+            table.oid != subject.oid,
+            links
+                .outgoing(table.oid)
+                .iter()
+                .any(|link| link.column == *key),
+            table.name.len(),
+        )
+    });
+    let mut by_value = HashMap::new();
+    for (index, (table, key)) in keys.iter().enumerate().rev() {
+        by_value.extend(
+            sample
+                .profile(table, key)
+                .hashes()
+                .map(|hash| (hash, index)),
+        );
+    }
+    let mut candidates = Vec::new();
+    for child in &schema.tables {
+        let known = links.outgoing(child.oid);
+        for column in &child.columns {
+            let is_open = |link: &Link<'_>| {
+                link.source == LinkSource::Name || !link.columns.contains(&column)
+            };
+            for link in known.iter().filter(|link| link.column == column) {
+                match link.source {
+                    LinkSource::Polymorphic(discriminator) => {
+                        candidates.extend(resolve_types(schema, link, discriminator, sample))
+                    }
+                    _ => candidates.push(link.clone()),
+                }
+            }
+            if !known.iter().all(is_open) || !is_distinctive(child, column) {
+                continue;
+            }
+            // The samples of large tables need not overlap, so the keys of data subjects are always tested.
+            let of_subjects = keys
+                .iter()
+                .take_while(|(table, _)| table.oid == subject.oid)
+                .count();
+            let indexes = BTreeSet::from_iter(
+                sample
+                    .profile(child, column)
+                    .hashes()
+                    .filter_map(|hash| by_value.get(&hash).copied())
+                    .chain(0..of_subjects),
+            );
+            let parents = indexes
+                .into_iter()
+                .filter_map(|index| keys.get(index))
+                .filter(|(table, key)| {
+                    table.oid != child.oid
+                        && key.class() == column.class()
+                        && table.schema == child.schema
+                });
+            candidates.extend(parents.take(of_subjects + MAX_CANDIDATES_PER_COLUMN).map(
+                |(parent, key)| Link {
+                    key: Some(key),
+                    ..Link::new(child, column, parent, LinkSource::Values)
+                },
+            ));
+        }
+    }
+    candidates
+}
+
+/// Returns a link for each sampled type that names a table. Without rows, it guesses the type of data subjects.
+fn resolve_types<'a>(
+    schema: &'a Schema,
+    link: &Link<'a>,
+    discriminator: &'a Column,
+    sample: &Sample,
+) -> Vec<Link<'a>> {
+    let (profile, subject) = (sample.profile(link.child, discriminator), link.parent);
+    let mut types = Vec::from_iter(profile.categories().cloned());
+    types.extend(
+        (types.is_empty() && discriminator.class() == TypeClass::Text)
+            .then(|| capitalize(&subject.noun())),
+    );
+    let resolved = types.into_iter().filter_map(|name| {
+        let noun = split_words(name.rsplit([':', '\\', '.']).next()?).concat();
+        let named = schema.tables.iter().find(|t| {
+            t.schema == subject.schema && (t.name_words().concat() == noun || t.bare_name == name)
+        });
+        let parent = named.or((noun == subject.noun()
+            || ACCOUNT_TABLES.contains(noun.as_str()))
+        .then_some(subject))?;
+        Some(Link {
+            filter: Some((discriminator, name)),
+            ..Link::new(link.child, link.column, parent, link.source)
+        })
+    });
+    resolved.collect()
+}
+
+/// Keeps one tested guess for each column, and all other links.
+pub fn select<'a>(candidates: &[Link<'a>]) -> Links<'a> {
+    let mut links = Vec::new();
+    for group in candidates.chunk_by(|a, b| a.child.oid == b.child.oid && a.column == b.column) {
+        let (guesses, others): (Vec<_>, Vec<_>) = group
+            .iter()
+            .partition(|link| matches!(link.source, LinkSource::Name | LinkSource::Values));
+        let confirmed = guesses.iter().find(|link| {
+            link.matched * 2 > link.tested
+                && (link.source == LinkSource::Name || link.tested >= MIN_VALUES)
+        });
+        // Unlike a number, a text that is not in its parent today will not match by chance later.
+        let is_plausible = |link: &&&Link<'_>| {
+            link.source == LinkSource::Name
+                && (link.tested < MIN_VALUES || link.column.class() != TypeClass::Number)
+        };
+        links.extend(
+            confirmed
+                .or_else(|| guesses.iter().find(is_plausible))
+                .copied()
+                .into_iter()
+                .chain(others)
+                .cloned(),
+        );
+    }
+    links.into_iter().collect()
+}

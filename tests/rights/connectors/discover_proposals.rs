@@ -1,0 +1,176 @@
+//! Tests what `discover` learns from sampled rows, and `discover --update`, on PostgreSQL and MariaDB.
+
+use super::sql_fixture::{SqlFixture, to_settings};
+use super::suite::{assert_absent, erase_ok, identifiers};
+
+/// No foreign keys, and names that do not reveal the links.
+const WIKI: &str = "
+    CREATE TABLE users (id int PRIMARY KEY, handle varchar(40) NOT NULL UNIQUE, email varchar(60) UNIQUE, linkedin text, plan text);
+    CREATE TABLE edits (id int PRIMARY KEY, who varchar(40) NOT NULL, comment_id int, detail text);
+    CREATE TABLE comments (id int PRIMARY KEY, body text);
+    CREATE TABLE flags (id int PRIMARY KEY, item_id int, item_type varchar(40), reason text);
+    CREATE TABLE legacy (id int PRIMARY KEY, user_id int);
+    CREATE TABLE locks (id int PRIMARY KEY, locked_by_id int NOT NULL);
+    CREATE TABLE topics (id int PRIMARY KEY, title text);
+    CREATE TABLE countries (code varchar(2) PRIMARY KEY, name text);
+    INSERT INTO users WITH RECURSIVE s (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 20)
+      SELECT n, concat('writer', n), concat('w', n, '@example.com'), concat('in', n), 'free' FROM s;
+    INSERT INTO edits SELECT id, handle, 100 + id, concat('edit', id) FROM users;
+    INSERT INTO edits VALUES (21, 'writer1', 102, 'shares a comment');
+    INSERT INTO comments SELECT 100 + id, concat('comment', id) FROM users;
+    INSERT INTO flags VALUES (1, 1, 'Wiki::User', 'own'), (2, 1, 'Topic', 'other');
+    INSERT INTO legacy SELECT id, id * id * id FROM users;
+    INSERT INTO topics VALUES (1, 'Who is writer3');";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sample_reveals_links_types_and_mentions() {
+    for app in SqlFixture::both(WIKI).await {
+        let draft = app
+            .discover("--subject users --sample --accept-all", "")
+            .unwrap();
+        for expected in [
+            "follow: {who: users}, parentKey: handle}  # 21 of 21 sampled values match",
+            "{table: topics, columns: [title], subjectData: Possible}",
+            "{table: users, columns: [plan], subjectData: None}",
+            "{table: countries, subjectData: None}",
+        ] {
+            assert!(draft.contains(expected), "{expected}: {draft}");
+        }
+        assert!(
+            !draft.contains("writer") && !draft.contains("example.com"),
+            "{draft}"
+        );
+        app.discover("--check -", &draft).unwrap();
+        assert!(
+            !app.discover("--subject users", "")
+                .unwrap()
+                .contains("parentKey: handle")
+        );
+
+        let (connector, subjects) = (
+            app.connector(&app.target(&to_settings(&draft).to_string()).0),
+            [identifiers(&[("userId", "1")])],
+        );
+        assert_absent(
+            &*connector,
+            &subjects,
+            &erase_ok(&*connector, &subjects).await,
+        )
+        .await;
+        for (column, table, count) in [
+            ("linkedin", "users", 19),
+            ("plan", "users", 20),
+            ("id", "edits", 19),
+            ("body", "comments", 19),
+            ("id", "flags", 1),
+            ("user_id", "legacy", 20),
+        ] {
+            assert_eq!(
+                app.query_value(&format!("SELECT count({column}) FROM {table}"))
+                    .await,
+                count.to_string(),
+                "{table}: {draft}"
+            );
+        }
+        let error = app
+            .discover(
+                "--check -",
+                &draft.replace("parentKey: handle", "parentKey: plan"),
+            )
+            .unwrap_err();
+        assert!(error.contains("users has no unique column plan"), "{error}");
+    }
+}
+
+#[track_caller]
+fn assert_keeps_lines(before: &str, after: &str) {
+    let mut lines = after.split('\n');
+    for line in before.split('\n').filter(|line| !line.contains("sha256")) {
+        assert!(lines.any(|other| other == line), "{line}: {after}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn update_adds_only_what_is_new_and_keeps_decisions_and_comments() {
+    for app in SqlFixture::both(WIKI).await {
+        let draft = app
+            .discover("--subject users --sample --accept-all", "")
+            .unwrap();
+        let decided = draft
+            .replace(
+                "- {table: flags, follow",
+                "# Legal wants these: {table: flags, follow",
+            )
+            .replace('\n', "\r\n");
+        let decided =
+            format!("\u{feff}---\r\n# Empty\r\n---\r\nkind: Namespace\r\n---\r\n{decided}");
+        assert_eq!(
+            app.discover("--sample --update -", &decided)
+                .unwrap()
+                .trim_start_matches('\u{feff}'),
+            decided.trim_start_matches('\u{feff}')
+        );
+
+        app.execute("ALTER TABLE users ADD twitter text; CREATE TABLE sizes (width int);
+             CREATE TABLE tokens (id int PRIMARY KEY, user_id int NOT NULL, secret text, FOREIGN KEY (user_id) REFERENCES users (id))").await;
+        let asked = app.discover("--sample --update -", &decided).unwrap();
+        assert_eq!(app.discover("--sample --update -", &asked).unwrap(), asked);
+        let open = app.discover("--check -", &asked).unwrap_err();
+        assert!(
+            open.contains("`users.twitter`")
+                && open.contains("`sizes`")
+                && !open.contains("`tokens`"),
+            "{open}"
+        );
+        let accepted = app
+            .discover("--sample --update - --accept-all", &decided)
+            .unwrap();
+        assert_keeps_lines(decided.split_once('\n').unwrap().1, &accepted);
+        assert!(
+            accepted.contains("- tokens.secret") && !accepted.contains("- {table: flags, follow"),
+            "{accepted}"
+        );
+        assert_eq!(
+            to_settings(&asked.replace("# - {", "- {")),
+            to_settings(&accepted)
+        );
+        app.discover("--check -", &accepted).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_draft_has_a_rules_file_whose_digest_an_update_sets() {
+    let app = SqlFixture::postgresql("CREATE TABLE avatar_image (id int PRIMARY KEY, bytes text);
+         CREATE TABLE users (id int PRIMARY KEY, email text UNIQUE, avatar_image_id int REFERENCES avatar_image);
+         CREATE TABLE document_data (id int PRIMARY KEY, data text);
+         CREATE TABLE document (user_id int NOT NULL REFERENCES users, document_data_id int NOT NULL UNIQUE REFERENCES document_data);
+         DO 'BEGIN FOR n IN 1..70 LOOP EXECUTE format(''CREATE TABLE t%s (user_id int NOT NULL REFERENCES users)'', n); END LOOP; END'").await;
+    let draft = app.discover("--subject users", "").unwrap();
+    for table in ["avatar_image", "document_data"] {
+        assert!(
+            draft.contains(&format!("# - {{table: {table}, referencedBy")),
+            "{draft}"
+        );
+    }
+    assert!(
+        !app.discover("--check -", &draft)
+            .unwrap_err()
+            .contains("error")
+    );
+    let edited = draft.replace("# - {", "- {");
+    assert!(
+        app.discover("--check -", &edited)
+            .unwrap_err()
+            .contains("is not the digest")
+    );
+
+    app.execute("CREATE TABLE visits (user_id int)").await;
+    let dir = crate::servers::temp_dir();
+    let path = dir.path().join("workflow.yaml");
+    std::fs::write(&path, &edited).unwrap();
+    app.discover(&format!("--accept-all --update {}", path.display()), "")
+        .unwrap();
+    let updated = std::fs::read_to_string(path).unwrap();
+    assert_keeps_lines(&edited, &updated);
+    app.discover("--check -", &updated).unwrap();
+}
