@@ -28,6 +28,8 @@ spec:
         where:
           customer_id: customerId
         clearColumns: [customer_id, name]
+      dataMap:
+      - {table: orders, columns: [what], subjectData: None}
   nobodyFound:
     requests: Review
   # Replicas are counted per cluster.

@@ -26,6 +26,9 @@ spec:
         where:
           customer_id: customerId
         clearColumns: [customer_id, name]
+      # Accounts for every other table, and for the columns that remain in anonymized rows. Requests wait if it is incomplete.
+      dataMap:
+      - {table: orders, columns: [item], subjectData: None}
   gateway:
     sharedAudience: false
     replicas:

@@ -40,6 +40,12 @@ spec:
         where:
           customer_id: customerId
         clearColumns: [customer_id, name]
+      # Accounts for every other table, and for the columns that remain in anonymized rows. Requests wait if it is incomplete.
+      dataMap:
+      - {table: orders, columns: [what], subjectData: None}
+      - {table: visit, subjectData: None}
+      # Verifies the rules and the map against the data. It lets workers read every table.
+      # contentScan: {schedule: "0 2 * * 0"}
   # A cache. The worker checks it again after settleSeconds, in case the application repopulated it from a read that started before the
   # erasure.
   - name: sessions

@@ -27,6 +27,9 @@ spec:
         where:
           customer_id: customerId
         clearColumns: [customer_id, name]
+      # Accounts for every other table, and for the columns that remain in anonymized rows. Requests wait if it is incomplete.
+      dataMap:
+      - {table: orders, columns: [item], subjectData: None}
   - name: uploads
     type: AzureBlob
     region: germany
@@ -47,6 +50,7 @@ spec:
       urlFrom: {secretKeyRef: {name: billing, key: url}}
       erase:
       - {table: payment_method, where: {customer_id: customerId}}
+      dataMap: []
   # Azure Managed Redis
   - name: sessions
     type: Redis

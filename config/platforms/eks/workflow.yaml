@@ -27,6 +27,9 @@ spec:
         where:
           customer_id: customerId
         clearColumns: [customer_id, name]
+      # Accounts for every other table, and for the columns that remain in anonymized rows. Requests wait if it is incomplete.
+      dataMap:
+      - {table: orders, columns: [item], subjectData: None}
   - name: uploads
     type: S3
     region: germany
@@ -47,6 +50,7 @@ spec:
       awsIam: {region: eu-central-1, workloadIdentity: true}
       erase:
       - {table: payment_method, where: {customer_id: customerId}}
+      dataMap: []
   # Amazon MSK
   - name: events
     type: Kafka

@@ -27,6 +27,9 @@ spec:
         where:
           customer_id: customerId
         clearColumns: [customer_id, name]
+      # Accounts for every other table, and for the columns that remain in anonymized rows. Requests wait if it is incomplete.
+      dataMap:
+      - {table: orders, columns: [item], subjectData: None}
   - name: uploads
     type: GCS
     region: germany
@@ -45,6 +48,7 @@ spec:
       caFrom: {secretKeyRef: {name: billing, key: ca.crt}}
       erase:
       - {table: payment_method, where: {customer_id: customerId}}
+      dataMap: []
   # Memorystore for Redis
   - name: sessions
     type: Redis

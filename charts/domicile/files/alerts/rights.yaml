@@ -91,7 +91,7 @@
   expr: |-
     max by (namespace, sink) (rights_rule_findings) > 0
       unless on (namespace) max by (namespace) (rights_held_requests) > 0
-  for: 1h
+  for: 5m
   labels:
     severity: warning
   annotations:
