@@ -2713,6 +2713,11 @@ spec:
                 items:
                   description: Access that one RightsWorkflow needs in the store.
                   properties:
+                    contentScan:
+                      description: >-
+                        Whether the workflow scans the content of the application database. The role
+                        `rights-WORKFLOW-scanner` can then read all of its tables.
+                      type: boolean
                     databases:
                       description: >-
                         The store's additional databases from which the workflow erases through
@@ -2778,7 +2783,7 @@ spec:
                               maxLength: 64
                               minLength: 1
                               type: string
-                            maxItems: 128
+                            maxItems: 1600
                             type: array
                             x-kubernetes-list-type: atomic
                           delete:
@@ -2799,7 +2804,7 @@ spec:
                         required:
                         - table
                         type: object
-                      maxItems: 1024
+                      maxItems: 4096
                       type: array
                       x-kubernetes-list-type: atomic
                     workflow:

@@ -2341,10 +2341,115 @@ spec:
                           required:
                           - secretKeyRef
                           type: object
+                        contentScan:
+                          description: >-
+                            Enables the content scan, which reads all tables to verify the rules and past
+                            erasures.
+                          properties:
+                            schedule:
+                              description: >-
+                                Cron schedule in UTC, such as `0 2 * * 0` for Sundays at 02:00. If unset, scans
+                                run only on demand (`kubectl domicile scan`).
+                              maxLength: 64
+                              minLength: 6
+                              pattern: ^[ -~]+$
+                              type: string
+                            signedUpAt:
+                              additionalProperties:
+                                maxLength: 64
+                                minLength: 1
+                                pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
+                                type: string
+                              description: "Map from a table of accounts or subscriptions to its column with the time of sign-up, such as `{users: created_at}`. A data subject with a row that was created after their erasure has signed up again, and is not reported."
+                              maxProperties: 16
+                              type: object
+                            urlFrom:
+                              description: >-
+                                Reference to the Secret that holds the URL of a read-only login, preferably on
+                                a replica in the target's region. Defaults to the target's `urlFrom`. Must be
+                                unset for a store, where Domicile creates the role and selects a standby.
+                              properties:
+                                secretKeyRef:
+                                  description: Reference to a key of a Secret in the same namespace.
+                                  properties:
+                                    key:
+                                      description: Key in the Secret under which the value is stored.
+                                      maxLength: 253
+                                      minLength: 1
+                                      pattern: ^[-._a-zA-Z0-9]+$
+                                      type: string
+                                    name:
+                                      description: Name of the Secret.
+                                      maxLength: 253
+                                      minLength: 1
+                                      pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                                      type: string
+                                  required:
+                                  - key
+                                  - name
+                                  type: object
+                              required:
+                              - secretKeyRef
+                              type: object
+                          type: object
+                        dataMap:
+                          description: >-
+                            Statements about the tables, columns and foreign keys that the rules do not
+                            erase. With a data map, anything that is neither covered by a rule nor declared here
+                            is an omission. If unset, omissions are guessed from names and keys.
+                          items:
+                            description: A statement about data that no rule erases.
+                            properties:
+                              because:
+                                description: >-
+                                  Justification, which appears in the evidence. Required for `Retained` (the
+                                  legal basis) and `ErasedSeparately` (how and when). Do not include personal data.
+                                maxLength: 500
+                                minLength: 1
+                                pattern: ^[^\x{FFFD}]*$
+                                type: string
+                              columns:
+                                description: "Columns that the entry is about: those that remain in anonymized rows, and foreign keys that no rule follows. If unset, the entry is about the rows that no rule selects."
+                                items:
+                                  maxLength: 64
+                                  minLength: 1
+                                  pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
+                                  type: string
+                                maxItems: 1600
+                                minItems: 1
+                                type: array
+                                x-kubernetes-list-type: set
+                              subjectData:
+                                description: "Whether data of the workflow's data subjects remains here after an erasure. `None`: it does not. `Retained`: it is kept deliberately. `ErasedSeparately`: a job or an expiry erases it. `Possible`: it may remain, and nothing erases it. With any value but `None`, the outcome of each request names the place."
+                                enum:
+                                - None
+                                - Retained
+                                - ErasedSeparately
+                                - Possible
+                                type: string
+                              table:
+                                description: >-
+                                  Name of the table, written as in an erasure rule. `*` in an unquoted name
+                                  matches any text, as in `lookup_*`. The table need not exist yet.
+                                maxLength: 140
+                                minLength: 1
+                                pattern: >-
+                                  ^([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                  !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+")([.]([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                  !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+"))?$
+                                type: string
+                            required:
+                            - subjectData
+                            - table
+                            type: object
+                          maxItems: 256
+                          type: array
+                          x-kubernetes-list-type: atomic
                         erase:
                           description: >-
                             Rules that select a data subject's rows. List every table that holds personal
-                            data, including tables that are linked by foreign keys.
+                            data, including tables that are linked by foreign keys. Required unless
+                            `rulesFrom` is set.
                           items:
                             description: >-
                               A rule that selects a data subject's rows in one table and defines how they are
@@ -2446,6 +2551,15 @@ spec:
                                 x-kubernetes-validations:
                                 - message: a column name must have 1 to 64 characters and no control characters
                                   rule: self.all(c, c.matches('^[^[:cntrl:]]{1,64}$'))
+                              parentKey:
+                                description: >-
+                                  Column of the parent table whose values the column in `follow` or
+                                  `referencedBy` holds, if no foreign key declares that. It must have a unique index of its own.
+                                  For `follow`, it defaults to the primary key.
+                                maxLength: 64
+                                minLength: 1
+                                pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
+                                type: string
                               referencedBy:
                                 additionalProperties:
                                   maxLength: 140
@@ -2455,7 +2569,7 @@ spec:
                                     !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+")([.]([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
                                     !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+"))?$
                                   type: string
-                                description: "Selects rows that a data subject's rows in another table point to. Each entry maps a foreign key column to the table that contains the column. For example, in a rule for `address`, `{address_id: customer}` selects the address that `customer.address_id` points to. The other table (`customer`) must also be listed in `erase`, and the foreign key constraint must exist. A selected row is not erased while another data subject's row still points to it."
+                                description: "Selects rows that a data subject's rows in another table point to. Each entry maps a foreign key column to the table that contains the column. For example, in a rule for `address`, `{address_id: customer}` selects the address that `customer.address_id` points to. The other table (`customer`) must also be listed in `erase`. Without a foreign key, set `parentKey`. A selected row is not erased while another data subject's row still points to it."
                                 maxProperties: 4
                                 minProperties: 1
                                 type: object
@@ -2718,6 +2832,44 @@ spec:
                           maxItems: 16
                           type: array
                           x-kubernetes-list-type: atomic
+                        rulesFrom:
+                          description: >-
+                            YAML file that holds `erase`, `optOut`, `retain` and `dataMap` instead of this
+                            object, with room for 2,048 erasure rules. While the file is missing or invalid,
+                            the last valid rules stay in force.
+                          properties:
+                            configMapKeyRef:
+                              description: The ConfigMap, in the workflow's namespace, and its key that holds the file.
+                              properties:
+                                key:
+                                  description: Key in the ConfigMap under which the file is stored.
+                                  maxLength: 253
+                                  minLength: 1
+                                  pattern: ^[-._a-zA-Z0-9]+$
+                                  type: string
+                                name:
+                                  description: Name of the ConfigMap.
+                                  maxLength: 253
+                                  minLength: 1
+                                  pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                                  type: string
+                              required:
+                              - key
+                              - name
+                              type: object
+                            sha256:
+                              description: >-
+                                SHA-256 digest of the file, as `sha256sum` prints it. The operator rejects any
+                                other content, so that permission to edit the ConfigMap is not enough to change
+                                the rules.
+                              maxLength: 64
+                              minLength: 64
+                              pattern: ^[0-9a-f]{64}$
+                              type: string
+                          required:
+                          - configMapKeyRef
+                          - sha256
+                          type: object
                         urlFrom:
                           description: "Reference to the Secret that holds the connection URL: `mysql://USER:PASSWORD@HOST/DATABASE`."
                           properties:
@@ -2744,9 +2896,11 @@ spec:
                           - secretKeyRef
                           type: object
                       required:
-                      - erase
                       - urlFrom
                       type: object
+                      x-kubernetes-validations:
+                      - message: "set either erase or rulesFrom: with rulesFrom, move erase, optOut, retain and dataMap into its file"
+                        rule: "has(self.rulesFrom) ? !(has(self.erase) || has(self.optOut) || has(self.retain) || has(self.dataMap)) : has(self.erase)"
                     name:
                       description: Name that identifies the target in evidence, metrics and messages.
                       maxLength: 63
@@ -3269,10 +3423,115 @@ spec:
                           required:
                           - secretKeyRef
                           type: object
+                        contentScan:
+                          description: >-
+                            Enables the content scan, which reads all tables to verify the rules and past
+                            erasures.
+                          properties:
+                            schedule:
+                              description: >-
+                                Cron schedule in UTC, such as `0 2 * * 0` for Sundays at 02:00. If unset, scans
+                                run only on demand (`kubectl domicile scan`).
+                              maxLength: 64
+                              minLength: 6
+                              pattern: ^[ -~]+$
+                              type: string
+                            signedUpAt:
+                              additionalProperties:
+                                maxLength: 64
+                                minLength: 1
+                                pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
+                                type: string
+                              description: "Map from a table of accounts or subscriptions to its column with the time of sign-up, such as `{users: created_at}`. A data subject with a row that was created after their erasure has signed up again, and is not reported."
+                              maxProperties: 16
+                              type: object
+                            urlFrom:
+                              description: >-
+                                Reference to the Secret that holds the URL of a read-only login, preferably on
+                                a replica in the target's region. Defaults to the target's `urlFrom`. Must be
+                                unset for a store, where Domicile creates the role and selects a standby.
+                              properties:
+                                secretKeyRef:
+                                  description: Reference to a key of a Secret in the same namespace.
+                                  properties:
+                                    key:
+                                      description: Key in the Secret under which the value is stored.
+                                      maxLength: 253
+                                      minLength: 1
+                                      pattern: ^[-._a-zA-Z0-9]+$
+                                      type: string
+                                    name:
+                                      description: Name of the Secret.
+                                      maxLength: 253
+                                      minLength: 1
+                                      pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                                      type: string
+                                  required:
+                                  - key
+                                  - name
+                                  type: object
+                              required:
+                              - secretKeyRef
+                              type: object
+                          type: object
+                        dataMap:
+                          description: >-
+                            Statements about the tables, columns and foreign keys that the rules do not
+                            erase. With a data map, anything that is neither covered by a rule nor declared here
+                            is an omission. If unset, omissions are guessed from names and keys.
+                          items:
+                            description: A statement about data that no rule erases.
+                            properties:
+                              because:
+                                description: >-
+                                  Justification, which appears in the evidence. Required for `Retained` (the
+                                  legal basis) and `ErasedSeparately` (how and when). Do not include personal data.
+                                maxLength: 500
+                                minLength: 1
+                                pattern: ^[^\x{FFFD}]*$
+                                type: string
+                              columns:
+                                description: "Columns that the entry is about: those that remain in anonymized rows, and foreign keys that no rule follows. If unset, the entry is about the rows that no rule selects."
+                                items:
+                                  maxLength: 64
+                                  minLength: 1
+                                  pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
+                                  type: string
+                                maxItems: 1600
+                                minItems: 1
+                                type: array
+                                x-kubernetes-list-type: set
+                              subjectData:
+                                description: "Whether data of the workflow's data subjects remains here after an erasure. `None`: it does not. `Retained`: it is kept deliberately. `ErasedSeparately`: a job or an expiry erases it. `Possible`: it may remain, and nothing erases it. With any value but `None`, the outcome of each request names the place."
+                                enum:
+                                - None
+                                - Retained
+                                - ErasedSeparately
+                                - Possible
+                                type: string
+                              table:
+                                description: >-
+                                  Name of the table, written as in an erasure rule. `*` in an unquoted name
+                                  matches any text, as in `lookup_*`. The table need not exist yet.
+                                maxLength: 140
+                                minLength: 1
+                                pattern: >-
+                                  ^([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                  !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+")([.]([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
+                                  !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+"))?$
+                                type: string
+                            required:
+                            - subjectData
+                            - table
+                            type: object
+                          maxItems: 256
+                          type: array
+                          x-kubernetes-list-type: atomic
                         erase:
                           description: >-
                             Rules that select a data subject's rows. List every table that holds personal
-                            data, including tables that are linked by foreign keys.
+                            data, including tables that are linked by foreign keys. Required unless
+                            `rulesFrom` is set.
                           items:
                             description: >-
                               A rule that selects a data subject's rows in one table and defines how they are
@@ -3374,6 +3633,15 @@ spec:
                                 x-kubernetes-validations:
                                 - message: a column name must have 1 to 64 characters and no control characters
                                   rule: self.all(c, c.matches('^[^[:cntrl:]]{1,64}$'))
+                              parentKey:
+                                description: >-
+                                  Column of the parent table whose values the column in `follow` or
+                                  `referencedBy` holds, if no foreign key declares that. It must have a unique index of its own.
+                                  For `follow`, it defaults to the primary key.
+                                maxLength: 64
+                                minLength: 1
+                                pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
+                                type: string
                               referencedBy:
                                 additionalProperties:
                                   maxLength: 140
@@ -3383,7 +3651,7 @@ spec:
                                     !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+")([.]([ !#-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+|"([
                                     !#-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]|"")+"))?$
                                   type: string
-                                description: "Selects rows that a data subject's rows in another table point to. Each entry maps a foreign key column to the table that contains the column. For example, in a rule for `address`, `{address_id: customer}` selects the address that `customer.address_id` points to. The other table (`customer`) must also be listed in `erase`, and the foreign key constraint must exist. A selected row is not erased while another data subject's row still points to it."
+                                description: "Selects rows that a data subject's rows in another table point to. Each entry maps a foreign key column to the table that contains the column. For example, in a rule for `address`, `{address_id: customer}` selects the address that `customer.address_id` points to. The other table (`customer`) must also be listed in `erase`. Without a foreign key, set `parentKey`. A selected row is not erased while another data subject's row still points to it."
                                 maxProperties: 4
                                 minProperties: 1
                                 type: object
@@ -3646,6 +3914,44 @@ spec:
                           maxItems: 16
                           type: array
                           x-kubernetes-list-type: atomic
+                        rulesFrom:
+                          description: >-
+                            YAML file that holds `erase`, `optOut`, `retain` and `dataMap` instead of this
+                            object, with room for 2,048 erasure rules. While the file is missing or invalid,
+                            the last valid rules stay in force.
+                          properties:
+                            configMapKeyRef:
+                              description: The ConfigMap, in the workflow's namespace, and its key that holds the file.
+                              properties:
+                                key:
+                                  description: Key in the ConfigMap under which the file is stored.
+                                  maxLength: 253
+                                  minLength: 1
+                                  pattern: ^[-._a-zA-Z0-9]+$
+                                  type: string
+                                name:
+                                  description: Name of the ConfigMap.
+                                  maxLength: 253
+                                  minLength: 1
+                                  pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                                  type: string
+                              required:
+                              - key
+                              - name
+                              type: object
+                            sha256:
+                              description: >-
+                                SHA-256 digest of the file, as `sha256sum` prints it. The operator rejects any
+                                other content, so that permission to edit the ConfigMap is not enough to change
+                                the rules.
+                              maxLength: 64
+                              minLength: 64
+                              pattern: ^[0-9a-f]{64}$
+                              type: string
+                          required:
+                          - configMapKeyRef
+                          - sha256
+                          type: object
                         storeRef:
                           description: >-
                             Reference to the PrivacyDataStore, in the same namespace, to erase from. The
@@ -3689,14 +3995,14 @@ spec:
                           required:
                           - secretKeyRef
                           type: object
-                      required:
-                      - erase
                       type: object
                       x-kubernetes-validations:
                       - message: "exactly one of storeRef and urlFrom must be set: use storeRef for a PrivacyDataStore in this namespace, or urlFrom for any other PostgreSQL database"
                         rule: has(self.storeRef) != has(self.urlFrom)
                       - message: "caFrom and awsIam apply only with urlFrom: remove them, because Domicile manages the credentials for a store"
                         rule: has(self.urlFrom) || (!has(self.caFrom) && !has(self.awsIam))
+                      - message: "set either erase or rulesFrom: with rulesFrom, move erase, optOut, retain and dataMap into its file"
+                        rule: "has(self.rulesFrom) ? !(has(self.erase) || has(self.optOut) || has(self.retain) || has(self.dataMap)) : has(self.erase)"
                     redis:
                       description: >-
                         Connection settings and key patterns for a Redis or Valkey server or cluster.
@@ -4444,10 +4750,10 @@ spec:
             - fieldPath: .targets
               message: "the where field of a PostgreSQL or MySQL rule uses an undeclared identifier: correct the name, or add it to spec.identifiers"
               rule: >-
-                self.targets.all(t, (!has(t.postgresql) || t.postgresql.erase.all(e,
-                !has(e.where) || e.where.all(c, e.where[c] in self.identifiers))) && (!has(t.mysql) ||
-                t.mysql.erase.all(e, !has(e.where) || e.where.all(c, e.where[c] in
-                self.identifiers))))
+                self.targets.all(t, (!has(t.postgresql) || !has(t.postgresql.erase) ||
+                t.postgresql.erase.all(e, !has(e.where) || e.where.all(c, e.where[c] in
+                self.identifiers))) && (!has(t.mysql) || !has(t.mysql.erase) || t.mysql.erase.all(e, !has(e.where)
+                || e.where.all(c, e.where[c] in self.identifiers))))
             - fieldPath: .targets
               message: "the where field of an OpenSearch or MongoDB rule uses an undeclared identifier: correct the name, or add it to spec.identifiers"
               rule: >-
@@ -4545,7 +4851,7 @@ spec:
                     type: integer
                 type: object
               conditions:
-                description: "Conditions of the workflow. `Ready`: the workflow matches its spec. `Reconciling`: the operator is applying the spec. `Stalled`: manual intervention is required. `Resident`: gateways, workers and the desk run in permitted regions. `Respected`: the locations of the running pods are still permitted after any edits to the residency policy or to Regions. `TargetsReady`: no known problem prevents privacy requests from completing in a target. `RulesComplete`: the coverage scan found no omissions other than those in `spec.acceptedOmissions`. `Reviewed`: no privacy request is waiting for manual review. `KeysPresent`: the keys that decrypt open privacy requests are available. `DeadlinesFeasible`: all deadlines can be met without exceeding the `max` of any worker pool. `Scaled`: each region has the workers needed to meet the deadlines. `BacklogKnown`: the operator could read the backlog from the ledger. `Hardened`: only tokens with the workflow's own audience are accepted. `ClustersAgree`: the workflow is the same in all Kubernetes clusters of a multi-cluster ledger."
+                description: "Conditions of the workflow. `Ready`: the workflow matches its spec. `Reconciling`: the operator is applying the spec. `Stalled`: manual intervention is required. `Resident`: gateways, workers and the desk run in permitted regions. `Respected`: the locations of the running pods are still permitted after any edits to the residency policy or to Regions. `TargetsReady`: no known problem prevents privacy requests from completing in a target. `RulesComplete`: the coverage scan found no omissions other than those in `spec.acceptedOmissions`. `Reviewed`: no privacy request is waiting for manual review. `KeysPresent`: the keys that decrypt open privacy requests are available. `DeadlinesFeasible`: all deadlines can be met without exceeding the `max` of any worker pool. `Scaled`: each region has the workers needed to meet the deadlines. `BacklogKnown`: the operator could read the backlog from the ledger. `Hardened`: only tokens with the workflow's own audience are accepted. `ClustersAgree`: the workflow is the same in all Kubernetes clusters of a multi-cluster ledger. `ErasuresVerified`: the last content scans were complete and found no erased data subject."
                 items:
                   properties:
                     lastTransitionTime:
@@ -4638,6 +4944,34 @@ spec:
                 x-kubernetes-list-map-keys:
                 - region
                 x-kubernetes-list-type: map
+              rulesFiles:
+                description: The rules file that is in force for each target with `rulesFrom`.
+                items:
+                  description: The last valid rules file of a target.
+                  properties:
+                    fingerprint:
+                      description: >-
+                        Digest of the parsed rules and of the reference to their database, by which the
+                        operator verifies its stored copy of the rules.
+                      maxLength: 64
+                      type: string
+                    sha256:
+                      description: SHA-256 digest of the file whose rules are in force.
+                      maxLength: 64
+                      type: string
+                    target:
+                      description: Name of the target that has `rulesFrom`.
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                  required:
+                  - fingerprint
+                  - sha256
+                  - target
+                  type: object
+                maxItems: 64
+                type: array
+                x-kubernetes-list-type: atomic
             type: object
         required:
         - spec
