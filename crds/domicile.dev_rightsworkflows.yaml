@@ -2540,6 +2540,14 @@ spec:
                                 maxProperties: 4
                                 minProperties: 1
                                 type: object
+                              jsonPath:
+                                description: >-
+                                  Field that holds the reference, if the column in `follow` holds JSON. Dots
+                                  separate nested fields, as in `customer.id`.
+                                maxLength: 200
+                                minLength: 1
+                                pattern: ^[A-Za-z_][A-Za-z0-9_-]*(\.[A-Za-z_][A-Za-z0-9_-]*)*$
+                                type: string
                               only:
                                 additionalProperties:
                                   maxLength: 64
@@ -3622,6 +3630,14 @@ spec:
                                 maxProperties: 4
                                 minProperties: 1
                                 type: object
+                              jsonPath:
+                                description: >-
+                                  Field that holds the reference, if the column in `follow` holds JSON. Dots
+                                  separate nested fields, as in `customer.id`.
+                                maxLength: 200
+                                minLength: 1
+                                pattern: ^[A-Za-z_][A-Za-z0-9_-]*(\.[A-Za-z_][A-Za-z0-9_-]*)*$
+                                type: string
                               only:
                                 additionalProperties:
                                   maxLength: 64

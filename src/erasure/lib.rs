@@ -60,6 +60,7 @@ pub mod identifier_formats;
 pub mod identifiers;
 pub mod inspection;
 pub mod joins;
+mod json_fields;
 pub mod opt_out;
 pub mod polymorphic_columns;
 pub mod rds_iam;

@@ -164,7 +164,7 @@ impl<'a> Reach<'a> {
         rules
             .map(|(_, rule)| rule)
             .chain(lookup)
-            .any(|rule| matches_column(rule, column))
+            .any(|rule| matches_column(rule, column) && rule.json_path.is_none())
     }
 
     /// Returns the table that most likely has one row for each data subject.
@@ -297,12 +297,14 @@ fn selects_all_rows_of(rule: &TableErasure, other: &TableErasure) -> bool {
         &rule.follow,
         &rule.referenced_by,
         &rule.parent_key,
+        &rule.json_path,
     ) == (
         &other.columns,
         &other.compare,
         &other.follow,
         &other.referenced_by,
         &other.parent_key,
+        &other.json_path,
     ) && (rule.only.is_empty() || rule.only == other.only)
 }
 

@@ -154,7 +154,7 @@ struct V2Section {
     targets: Vec<Target>,
 }
 
-/// Like [`V2_KEY`], for a workflow with a data map, a content scan, a `parentKey` or a large set of rules.
+/// Like [`V2_KEY`], for a workflow with a data map, a content scan, a `parentKey`, a `jsonPath` or a large set of rules.
 pub const V3_KEY: &str = "v3";
 /// Longer target lists are compressed, because a ConfigMap holds only 1 MiB.
 const MAX_PLAIN_TARGETS_BYTES: usize = 64 << 10;
@@ -385,7 +385,7 @@ impl Target {
             || self
                 .table_rules()
                 .iter()
-                .any(|rule| rule.parent_key.is_some())
+                .any(|rule| rule.parent_key.is_some() || rule.json_path.is_some())
     }
 
     /// Returns a digest of the target's rules (which select a data subject's data) and of the

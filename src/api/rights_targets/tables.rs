@@ -78,6 +78,14 @@ pub struct TableErasure {
     #[schemars(length(min = 1, max = 64), regex(pattern = table_name::COLUMN))]
     pub parent_key: Option<String>,
 
+    /// Field that holds the reference, if the column in `follow` holds JSON. Dots separate nested fields, as in `customer.id`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(min = 1, max = 200),
+        regex(pattern = r"^[A-Za-z_][A-Za-z0-9_-]*(\.[A-Za-z_][A-Za-z0-9_-]*)*$")
+    )]
+    pub json_path: Option<String>,
+
     /// Columns to set to NULL instead of deleting the selected rows. Use this for rows that must be retained, such as orders kept for tax
     /// purposes. If unset, the rows are deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

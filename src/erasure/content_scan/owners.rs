@@ -1,8 +1,9 @@
 //! Builds the SQL expressions that name the data subjects whose erasure would reach a row. Performs no I/O.
 
 use super::reader::ContentReader;
+use crate::json_fields;
 use crate::reach::Reach;
-use crate::schema::Table;
+use crate::schema::{Column, Table, TypeClass};
 use domicile_api::rights_targets::TableErasure;
 
 /// Beyond these limits, a row's owner counts as unknown.
@@ -130,6 +131,14 @@ impl<'a> PathBuilder<'a, '_> {
             });
         };
         let parent = graph.table_by_name(parent)?;
+        if let Some(path) = &rule.json_path {
+            return self.join_field(
+                (table.column(column)?, path),
+                parent,
+                graph.parent_key(rule, parent)?.first()?,
+                depth,
+            );
+        }
         match graph
             .outgoing(table.oid)
             .iter()
@@ -145,6 +154,44 @@ impl<'a> PathBuilder<'a, '_> {
                 depth,
             ),
         }
+    }
+
+    /// Like [`Self::join`], for a JSON field. Returns `None` if no index would lead to the owner.
+    fn join_field(
+        &self,
+        (column, path): (&Column, &str),
+        parent: u32,
+        key: &String,
+        depth: usize,
+    ) -> Option<Vec<OwnerPath<'a>>> {
+        let (parent, inner, is_mysql) = (
+            self.reach.tables.get(&parent)?,
+            depth + 1,
+            self.reach.schema.is_mysql,
+        );
+        let document = self.render(&Expression::Column(&column.name), depth);
+        let field = if is_mysql {
+            json_fields::mysql_sql(&document, path)
+        } else {
+            json_fields::postgresql_sql(&document, &column.type_name, path)?
+        };
+        let source = format!(
+            "{} AS t{inner} WHERE {} = {field}",
+            self.sql.table_sql(parent),
+            self.render(&Expression::Column(key), inner)
+        );
+        let mut paths = self.paths(parent, inner);
+        for (_, expression) in paths.iter_mut().flat_map(|path| &mut path.identifiers) {
+            *expression = Expression::Computed(match &*expression {
+                Expression::Column(name) if *name == key => field.clone(),
+                other if !is_mysql && parent.column(key)?.class() == TypeClass::Text => format!(
+                    "(SELECT {} FROM {source} LIMIT 1)",
+                    self.render(other, inner)
+                ),
+                _ => return None,
+            });
+        }
+        Some(paths)
     }
 
     fn join(

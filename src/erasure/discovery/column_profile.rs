@@ -1,9 +1,12 @@
 //! Summarizes the sampled values of a column. Performs no I/O.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
+use serde_json::{Map, Value};
+
 use crate::content_scan::tokens::{TokenKind, extract};
+use crate::schema::Column;
 
 /// Fewer values prove nothing about a column.
 pub const MIN_VALUES: usize = 10;
@@ -11,6 +14,7 @@ const MAX_CATEGORIES: usize = 24;
 const MAX_CATEGORY_LENGTH: usize = 64;
 /// A shorter user name would match ordinary words.
 const MIN_MENTION_LENGTH: usize = 6;
+const MAX_FIELDS: usize = 8;
 const MAX_SEARCHED_WORDS: usize = 2_000;
 
 fn hash(value: &str) -> u64 {
@@ -49,6 +53,8 @@ pub struct ColumnProfile {
     keys: Vec<(usize, usize)>,
     /// Like `keys`, for a name or an address anywhere in the value.
     mentions: Vec<(usize, usize)>,
+    /// The top-level JSON fields that are named like a person.
+    pub fields: BTreeMap<String, Self>,
 }
 
 impl ColumnProfile {
@@ -62,6 +68,7 @@ impl ColumnProfile {
         numbers: 0,
         keys: Vec::new(),
         mentions: Vec::new(),
+        fields: BTreeMap::new(),
     };
 
     pub fn add(&mut self, value: &str, subjects: &SubjectIndex) {
@@ -78,7 +85,11 @@ impl ColumnProfile {
         extract(value, &[TokenKind::Email], |_, address| {
             self.addresses += usize::from(address == value)
         });
-        self.documents += usize::from(value.starts_with('{') && value.ends_with('}'));
+        if value.starts_with('{')
+            && let Ok(object) = serde_json::from_str(value)
+        {
+            self.add_fields(row, object, subjects);
+        }
         self.opaque += usize::from(is_opaque(value));
         self.numbers += usize::from(value.parse::<i64>().is_ok());
         let locate = |text: &str| Some((row, *subjects.0.get(&hash(text))?));
@@ -92,6 +103,31 @@ impl ColumnProfile {
             .filter(|word| word.len() >= MIN_MENTION_LENGTH && !is_opaque(word));
         self.mentions
             .extend(BTreeSet::from_iter(words.filter_map(locate)));
+    }
+
+    fn add_fields(&mut self, row: usize, object: Map<String, Value>, subjects: &SubjectIndex) {
+        self.documents += 1;
+        for (name, value) in object {
+            let is_plain = name.starts_with(char::is_alphabetic)
+                && name
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+            let has_room = self.fields.len() < MAX_FIELDS || self.fields.contains_key(&name);
+            if is_plain
+                && has_room
+                && (value.is_string() || value.is_number())
+                && Column::text(&name).names_owner()
+            {
+                let field = self.fields.entry(name).or_insert(Self::EMPTY);
+                field.hashes.resize(row, hash(""));
+                field.add(
+                    &value
+                        .as_str()
+                        .map_or_else(|| value.to_string(), str::to_owned),
+                    subjects,
+                );
+            }
+        }
     }
 
     pub fn hashes(&self) -> impl Iterator<Item = u64> {
@@ -123,7 +159,7 @@ impl ColumnProfile {
     }
 
     pub fn holds_json(&self) -> bool {
-        self.documents * 2 > self.count
+        self.count > 0 && self.documents == self.count
     }
 
     pub fn is_numeric(&self) -> bool {

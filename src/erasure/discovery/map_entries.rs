@@ -153,6 +153,10 @@ impl EntryPlanner<'_> {
             }
             _ => None,
         };
+        let owner = match self.ownership.routes(table) {
+            [Route::Field { column, path, .. }] => sample.profile(table, column).fields.get(*path),
+            _ => owner.map(|owner| sample.profile(table, owner)),
+        };
         // For a table that the user has decided on, the content scan reports mentions.
         let is_new = self.declarations.of_table(table).is_none()
             && !matches!(self.ownership.routes(table), [Route::Existing])
@@ -160,9 +164,7 @@ impl EntryPlanner<'_> {
         if is_new
             && !column.generated
             && !self.is_handled(table, column)
-            && sample
-                .profile(table, column)
-                .mentions_others(owner.map(|owner| sample.profile(table, owner)))
+            && sample.profile(table, column).mentions_others(owner)
         {
             return Some(Topic::Mentions);
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Evidence;
+use super::column_profile::MIN_VALUES;
 use crate::guessed_omissions::is_attachment;
 use crate::schema::links::{Link, LinkSource};
 use crate::schema::vocabulary::{
@@ -20,6 +21,13 @@ pub enum Route<'a> {
     Child(&'a Link<'a>),
     Parent(&'a Link<'a>),
     Address(&'a Column),
+    /// A JSON field holds a key of the data subject.
+    Field {
+        column: &'a Column,
+        path: &'a String,
+        key: &'a Column,
+        matched: usize,
+    },
 }
 
 pub struct Ownership<'a> {
@@ -75,6 +83,7 @@ impl<'a> Ownership<'a> {
         while ownership.add_all(|this, table| this.find_container(table, true))
             || ownership.add_all(|this, table| this.find_container(table, false))
             || ownership.add_all(Self::find_address)
+            || ownership.add_all(Self::find_field)
         {}
         ownership.add_all(Self::find_referrers);
         ownership
@@ -135,10 +144,6 @@ impl<'a> Ownership<'a> {
         let names_account = words
             .iter()
             .any(|word| *word == link.parent.noun() || PEOPLE_TABLES.contains(word.as_str()));
-        let is_passive = words.iter().any(|word| {
-            word.ends_with("ed")
-                || ["by", "other", "target", "to", "last", "default"].contains(&word.as_str())
-        });
         let is_essential =
             link.is_mandatory() || link.column.in_unique_index || link.source == LinkSource::Values;
         match () {
@@ -156,7 +161,7 @@ impl<'a> Ownership<'a> {
                 Some(2)
             }
             () if is_authored && role.starts_with("creat") => Some(2),
-            () if is_passive || !is_essential => None,
+            () if link.column.names_participant() || !is_essential => None,
             () if names_account || role == "follower" => Some(3),
             () => (!is_role(&words) && self.count_referrers(link.child) == 0).then_some(4),
         }
@@ -216,6 +221,8 @@ impl<'a> Ownership<'a> {
             || self.links_from(table).any(|link| {
                 link.parent.holds_people() && link.names_owner() && link.is_mandatory()
             });
+        // A composite key can include the column of the parent's owner.
+        let names_owner = |link: &Link<'_>| matches!(self.routes(link.parent), [Route::Child(own)] if link.columns.len() > 1 && link.columns.iter().any(|c| c.name == own.column.name));
         let containers = self.links_from(table).filter(|link| {
             let is_plain = link.names_parent() || link.filter.is_some() || link.extends_parent();
             let is_part = link.is_mandatory() && (is_plain || link.is_declared())
@@ -228,10 +235,13 @@ impl<'a> Ownership<'a> {
                 && link.is_joinable()
                 && !self.evidence.is_shared(link)
                 && (!has_author || is_private(link.parent))
-                && (!by_name_only || link.extends_parent() && link.is_mandatory())
+                && (!by_name_only
+                    || names_owner(link)
+                    || link.extends_parent() && link.is_mandatory())
         });
         Some(self.with_other_types(containers.min_by_key(|link| {
             (
+                !names_owner(link),
                 !link.is_mandatory(),
                 !link.extends_parent(),
                 !link.names_parent(),
@@ -256,6 +266,45 @@ impl<'a> Ownership<'a> {
         )])
     }
 
+    fn find_field(&self, table: &'a Table) -> Option<Vec<Route<'a>>> {
+        let (sample, subject) = (&self.evidence.sample, self.evidence.subject.table);
+        let documents = table
+            .columns
+            .iter()
+            .map(|column| (column, sample.profile(table, column)))
+            .filter(|(c, profile)| profile.holds_json() && is_valid_name(&c.name));
+        // A name that few rows have could itself be personal data.
+        let mut fields = documents.flat_map(|(column, profile)| {
+            profile
+                .fields
+                .iter()
+                .filter(|(_, field)| field.count >= MIN_VALUES)
+                .map(move |(path, field)| (column, path, field))
+        });
+        let route = fields.find_map(|(column, path, field)| {
+            subject
+                .columns
+                .iter()
+                .filter(|key| key.unique && !key.is_secret())
+                .find_map(|key| {
+                    let keys = BTreeSet::from_iter(sample.profile(subject, key).hashes());
+                    let matched = field.hashes().filter(|hash| keys.contains(hash)).count();
+                    let is_named = path.to_lowercase().contains(&subject.noun())
+                        && subject.id_column() == Some(key);
+                    (matched > 0 && (is_named || !field.is_numeric())).then_some(Route::Field {
+                        column,
+                        path,
+                        key,
+                        matched,
+                    })
+                })
+        })?;
+        (table.schema == subject.schema
+            && !table.holds_people()
+            && !SHARED_TABLES.contains(table.noun().as_str()))
+        .then(|| vec![route])
+    }
+
     /// Finds the owned rows that keep a part of themselves, such as an address or a file, in this table.
     fn find_referrers(&self, table: &Table) -> Option<Vec<Route<'a>>> {
         let incoming = self.evidence.links.incoming(table.oid);
@@ -275,6 +324,8 @@ impl<'a> Ownership<'a> {
                 && link.is_joinable()
                 && link.child.schema == table.schema
                 && (is_named
+                    && (link.is_declared()
+                        || link.column.referent().0.last() == Some(&table.noun()))
                     || link.is_declared()
                         && !link.extends_parent()
                         && is_attachment(

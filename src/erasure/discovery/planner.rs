@@ -101,6 +101,7 @@ impl<'a> Planner<'a> {
             let topic = match self.ownership.routes(table).first() {
                 None | Some(Route::Subject | Route::Existing) => Topic::Subject,
                 Some(Route::Address(_)) => Topic::Addresses,
+                Some(Route::Field { .. }) => Topic::JsonFields,
                 Some(Route::Parent(_)) => Topic::Parts,
                 Some(Route::Child(link)) => match () {
                     () if FINANCIAL_TABLES.contains(table.noun().as_str()) => Topic::Financial,
@@ -186,7 +187,8 @@ impl<'a> Planner<'a> {
     fn find_remover(&self, link: &Link<'_>) -> Option<Topic> {
         if self.is_owner_link(link) {
             (self.deleted.contains(&link.child.oid)
-                || self.unlink(link).is_some() && !self.evidence.anonymize(link.child).is_empty())
+                || self.unlink(link).is_some()
+                    && (self.holds_name(link) || !self.evidence.anonymize(link.child).is_empty()))
             .then(|| self.topic(link.child))
         } else if matches!(self.ownership.routes(link.parent), [Route::Parent(_), ..]) {
             (link.is_declared() && self.deleted.contains(&link.child.oid))
@@ -236,15 +238,14 @@ impl<'a> Planner<'a> {
             .then(|| self.evidence.clear(link.child, link.column))?
     }
 
-    /// Returns whether references along a link must go, because their parent does or because they hold its name.
-    fn must_unlink(&self, link: &Link<'_>) -> bool {
-        self.deleted.contains(&link.parent.oid)
-            || link.column.class() == TypeClass::Text
-                && !self
-                    .evidence
-                    .sample
-                    .profile(link.child, link.column)
-                    .is_opaque()
+    /// Returns whether a reference is itself personal data.
+    fn holds_name(&self, link: &Link<'_>) -> bool {
+        link.column.class() == TypeClass::Text
+            && !self
+                .evidence
+                .sample
+                .profile(link.child, link.column)
+                .is_opaque()
     }
 
     fn own_rules(&self, table: &'a Table) -> Vec<Proposal<TableErasure>> {
@@ -270,6 +271,25 @@ impl<'a> Planner<'a> {
         for route in self.ownership.routes(table) {
             match *route {
                 Route::Existing => {}
+                Route::Field {
+                    column,
+                    path,
+                    key,
+                    matched,
+                } => {
+                    let follow = [(
+                        column.name.clone(),
+                        self.evidence.subject.table.name.clone(),
+                    )]
+                    .into();
+                    let rule = TableErasure {
+                        follow,
+                        parent_key: Some(key.name.clone()),
+                        json_path: Some(path.clone()),
+                        ..empty_rule(table)
+                    };
+                    selections.push((topic, rule, Some(format!("{matched} sampled values match"))));
+                }
                 Route::Subject => selections.push((
                     topic,
                     TableErasure {
@@ -297,7 +317,9 @@ impl<'a> Planner<'a> {
                             .map(|rule| (topic, rule, describe(link))),
                     );
                     cleared.extend(self.unlink(link).filter(|clearing| {
-                        self.must_unlink(link) && !cleared.is_empty() && !cleared.contains(clearing)
+                        (self.deleted.contains(&link.parent.oid) || self.holds_name(link))
+                            && !cleared.is_empty()
+                            && !cleared.contains(clearing)
                     }));
                     // The rows of guests have an address instead of an account.
                     let has_guests = !link.column.not_null
@@ -345,7 +367,10 @@ impl<'a> Planner<'a> {
             .links
             .incoming(parent.oid)
             .iter()
-            .filter(|link| !self.is_owner_link(link));
+            .filter(|link| {
+                !self.is_owner_link(link)
+                    || self.holds_name(link) && self.own_rules(link.child).is_empty()
+            });
         let proposals = links.filter_map(|link| {
             let selection = self.evidence.select_children(link)?;
             let item = match self.unlink(link) {

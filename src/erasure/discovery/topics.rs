@@ -7,6 +7,7 @@ pub enum Topic {
     UncertainOwner,
     UndeclaredLink,
     Polymorphic,
+    JsonFields,
     Financial,
     DependentRows,
     Addresses,
@@ -41,6 +42,9 @@ impl Topic {
                 "Do these columns lead to the data subject's own rows? No foreign key confirms it."
             }
             Self::Polymorphic => "Does the type in `only` stand for the followed table?",
+            Self::JsonFields => {
+                "Do these JSON fields name the owner of their row? Each rule needs an index, which --check suggests."
+            }
             Self::Financial => {
                 "May these records be erased? If the law requires you to keep them, move them to `retain`."
             }

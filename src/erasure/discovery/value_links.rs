@@ -66,6 +66,7 @@ pub fn list_candidates<'a>(
                     LinkSource::Polymorphic(discriminator) => {
                         candidates.extend(resolve_types(schema, link, discriminator, sample))
                     }
+                    LinkSource::Name if link.key.is_none() && link.parent.oid != subject.oid => {}
                     _ => candidates.push(link.clone()),
                 }
             }
@@ -119,7 +120,8 @@ fn resolve_types<'a>(
     let resolved = types.into_iter().filter_map(|name| {
         let noun = split_words(name.rsplit([':', '\\', '.']).next()?).concat();
         let named = schema.tables.iter().find(|t| {
-            t.schema == subject.schema && (t.name_words().concat() == noun || t.bare_name == name)
+            t.schema == subject.schema
+                && (t.name_words().concat() == noun || t.bare_name.eq_ignore_ascii_case(&name))
         });
         let parent = named.or((noun == subject.noun()
             || ACCOUNT_TABLES.contains(noun.as_str()))
@@ -143,10 +145,11 @@ pub fn select<'a>(candidates: &[Link<'a>]) -> Links<'a> {
             link.matched * 2 > link.tested
                 && (link.source == LinkSource::Name || link.tested >= MIN_VALUES)
         });
-        // Unlike a number, a text that is not in its parent today will not match by chance later.
+        // Unlike numbers, texts do not match by chance.
         let is_plausible = |link: &&&Link<'_>| {
             link.source == LinkSource::Name
-                && (link.tested < MIN_VALUES || link.column.class() != TypeClass::Number)
+                && (link.tested < MIN_VALUES
+                    || link.matched > 0 && link.column.class() != TypeClass::Number)
         };
         links.extend(
             confirmed

@@ -258,6 +258,10 @@ fn format_rule(rule: &TableErasure) -> String {
             "parentKey",
             rule.parent_key.as_deref().map(quote).unwrap_or_default(),
         ),
+        (
+            "jsonPath",
+            rule.json_path.as_deref().map(quote).unwrap_or_default(),
+        ),
         ("only", format_map(&rule.only)),
         ("clearColumns", format_list(&rule.clear_columns)),
         ("clearWith", format_map(&rule.clear_with)),

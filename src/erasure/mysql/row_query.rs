@@ -308,15 +308,23 @@ impl RowQuery<'_> {
             self.parameters.extend(parameters);
         }
         for (join, branch) in rule.joins.iter().zip(&tree.branches) {
-            if let Some(columns) = self.child_columns(join, branch) {
+            if let Some(columns) = self
+                .child_columns(join, branch)
+                .filter(|_| rule.json_path.is_none())
+            {
                 self.add_candidates(branch.rule, &alias, &columns)?;
                 continue;
             }
             let joined_alias = self.add_tree(branch)?;
             for (column, referenced) in &join.column_pairs {
                 let (column, referenced) = (quote_identifier(column), quote_identifier(referenced));
-                self.conditions
-                    .push(format!("{alias}.{column} = {joined_alias}.{referenced}"));
+                self.conditions.push(match &rule.json_path {
+                    Some(path) => format!(
+                        "{} = CAST(CONVERT({joined_alias}.{referenced} USING utf8mb4) AS BINARY)",
+                        crate::json_fields::mysql_sql(&format!("{alias}.{column}"), path)
+                    ),
+                    None => format!("{alias}.{column} = {joined_alias}.{referenced}"),
+                });
             }
         }
         Some(alias)

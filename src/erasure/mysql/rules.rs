@@ -39,6 +39,7 @@ pub struct ResolvedRule {
     pub only: Vec<OnlyFilter>,
     /// The joins, each of which must lead to a row of the data subject.
     pub joins: Vec<Join>,
+    pub json_path: Option<String>,
     /// The joined rows that the rule skips.
     pub exclusions: Exclusions,
     /// Whether the rows belong to other data subjects, so that the rule only removes a reference
@@ -192,6 +193,9 @@ fn check_join_types(
                 require_column(&rule.name, joined, referenced)?,
             );
             let same_type = match (&a.kind, &b.kind) {
+                (_, key) if spec.json_path.is_some() => {
+                    !matches!(key, ColumnType::UuidBytes | ColumnType::Other)
+                }
                 (ColumnType::Integer { .. }, ColumnType::Integer { .. }) => true,
                 (a, b) => a == b && *a != ColumnType::Other,
             };
@@ -372,6 +376,7 @@ fn resolve_rule(
         .iter()
         .map(|c| resolve_cleared_column(rule, table, c));
     Ok(ResolvedRule {
+        json_path: rule.json_path.clone(),
         name: name.clone(),
         quoted_table: format!(
             "{}.{}",

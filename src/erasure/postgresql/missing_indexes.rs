@@ -97,11 +97,7 @@ fn explain_sql(rule: &ResolvedRule, rules: &[ResolvedRule]) -> String {
                 quote_ident(&pair.referenced),
                 qualified_table(followed?)
             );
-            Some(format!(
-                "t.{} {} {value}",
-                quote_ident(&pair.column),
-                pair.operator
-            ))
+            Some(rule.join_condition(pair, &value))
         })
     });
     let conditions: Vec<String> = columns.chain(join_conditions).collect();
@@ -118,7 +114,7 @@ fn create_index_sql(rule: &ResolvedRule, partitioned: bool) -> String {
     let columns = rule.columns.iter().map(|c| c.comparison.index_key(&c.name));
     let pairs = rule.joins.iter().flat_map(|f| &f.column_pairs);
     let keys: Vec<String> = columns
-        .chain(pairs.map(|l| quote_ident(&l.column)))
+        .chain(pairs.map(|l| rule.join_operand(quote_ident(&l.column))))
         .collect();
     let concurrently = if partitioned { "" } else { " CONCURRENTLY" };
     format!(

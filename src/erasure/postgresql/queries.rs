@@ -241,8 +241,7 @@ impl<'r> StatementBuilder<'r> {
                 None => position = Some(format!("p{i}.n")),
             }
             for (k, pair) in join.column_pairs.iter().enumerate() {
-                let column = quote_ident(&pair.column);
-                row_conditions.push(format!("t.{column} {} p{i}.k{k}", pair.operator));
+                row_conditions.push(rule.join_condition(pair, &format!("p{i}.k{k}")));
             }
         }
         RowSelection {

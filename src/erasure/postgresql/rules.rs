@@ -13,9 +13,10 @@ use super::clear_columns::{ClearedColumn, relative_time_keyword};
 use super::column_types::MatchableType;
 use super::comparison::ColumnComparison;
 use super::statements::quote_ident;
-use super::table_joins::{ReferencingTable, TableJoin, build_graph};
+use super::table_joins::{ColumnPair, ReferencingTable, TableJoin, build_graph};
 use crate::enums::check_enum_label;
 use crate::joins::{self, Join, RuleJoins};
+use crate::json_fields;
 use crate::rule_graph::RuleGraph;
 use domicile_api::rights_targets::TableErasure;
 use domicile_shared::target_error::{FailureReason, TargetError};
@@ -44,6 +45,8 @@ pub struct ResolvedRule {
     pub filters: Vec<ColumnFilter>,
     /// A row matches only if every join leads to a row of the data subject.
     pub joins: Vec<TableJoin>,
+    /// The type of the followed column and the `jsonPath` in it.
+    pub json_field: Option<(String, String)>,
     /// The columns of foreign keys that must be NULL.
     pub null_keys: Vec<Vec<String>>,
     /// A row is skipped while another data subject's row refers to it by one of these keys.
@@ -56,6 +59,30 @@ pub struct ResolvedRule {
 }
 
 impl ResolvedRule {
+    /// Returns what a join compares of a column, such as `t."payload"`.
+    #[must_use]
+    pub fn join_operand(&self, column: String) -> String {
+        self.json_field
+            .as_ref()
+            .and_then(|(type_name, path)| json_fields::postgresql_sql(&column, type_name, path))
+            .unwrap_or(column)
+    }
+
+    /// Returns the condition that row `t` refers to `key`.
+    #[must_use]
+    pub fn join_condition(&self, pair: &ColumnPair, key: &str) -> String {
+        let cast = if self.json_field.is_some() {
+            "::pg_catalog.text"
+        } else {
+            ""
+        };
+        format!(
+            "{} {} {key}{cast}",
+            self.join_operand(format!("t.{}", quote_ident(&pair.column))),
+            pair.operator
+        )
+    }
+
     /// Stores the rule's joins and exclusions. `oids` holds the table of each rule that the joins
     /// can refer to.
     pub fn set_joins(&mut self, graph: &RuleGraph<'_>, oids: &[u32], joins: RuleJoins) {
@@ -178,6 +205,17 @@ fn add_joins(
         for pair in pairs.filter(|pair| spec.follow.contains_key(&pair.column)) {
             // Without a foreign key, only the column's type shows which operator applies.
             let column = readable_column(&spec.table, table, &pair.column)?;
+            if let Some(path) = &spec.json_path {
+                if column.type_schema != "pg_catalog"
+                    || json_fields::postgresql_sql("", &column.type_name, path).is_none()
+                {
+                    return Err(refused_error(format!(
+                        "{}.{} is of type {}, which holds no JSON: remove jsonPath",
+                        spec.table, pair.column, column.type_name
+                    )));
+                }
+                rule.json_field = Some((column.type_name.clone(), path.clone()));
+            }
             if let Some(column_type) =
                 MatchableType::from_type_name(&column.type_schema, &column.type_name)
             {

@@ -242,6 +242,21 @@ impl Column {
         !matches!(self.class(), TypeClass::Boolean | TypeClass::Time) && is_secret_name(&self.name)
     }
 
+    /// Returns whether the name marks someone who has only a part in a row, as `assigned_user` does.
+    pub(crate) fn names_participant(&self) -> bool {
+        self.name_words().iter().any(|word| {
+            word.ends_with("ed")
+                || ["by", "other", "target", "to", "last", "default"].contains(&word.as_str())
+        })
+    }
+
+    pub(crate) fn names_owner(&self) -> bool {
+        !self.names_participant()
+            && [&OWNER_ROLES, &ORIGIN_ROLES, &PEOPLE_TABLES]
+                .iter()
+                .any(|terms| ends_with_term(&self.referent().0, terms))
+    }
+
     pub(crate) fn is_metadata(&self) -> bool {
         self.type_name == "enum"
             || ends_with_term(&self.name_words(), &METADATA)

@@ -104,7 +104,7 @@ pub fn prune_rules(mut rules: Vec<TableErasure>, tables: &RestoredTables) -> Vec
             .iter_mut()
             .filter(|rule| rule.joined_tables().next().is_none())
         {
-            rule.parent_key = None;
+            (rule.parent_key, rule.json_path) = (None, None);
         }
         let previous_count = rules.len();
         rules.retain(|rule| {

@@ -110,6 +110,13 @@ pub(super) fn check_sql_rules(spec: &RightsWorkflowSpec, target: &Target) -> Vec
                     "parentKey applies to exactly one column in follow or referencedBy: remove it, or split the rule"
                 ))
             }
+            None if rule.json_path.is_some()
+                && (rule.follow.len(), rule.referenced_by.len()) != (1, 0) =>
+            {
+                Err(anyhow::anyhow!(
+                    "jsonPath applies to exactly one column in follow: follow the table that has the field's value"
+                ))
+            }
             None => check_declared(spec, rule.columns.values()),
         };
         add(

@@ -1,6 +1,6 @@
 # Keycloak 26.0. Model-labelled; see README.md.
 name: keycloak
-heldOut: true
+heldOut: false
 tables: 87
 subject: user_entity
 owned:

@@ -1,6 +1,6 @@
 # pretalx 2024.3. Model-labelled; see README.md.
 name: pretalx
-heldOut: true
+heldOut: false
 tables: 55
 subject: person_user
 owned:

@@ -1,6 +1,6 @@
 # Zabbix 6.0. Model-labelled; see README.md.
 name: zabbix
-heldOut: true
+heldOut: false
 tables: 173
 subject: users
 owned:

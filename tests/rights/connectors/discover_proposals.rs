@@ -18,6 +18,8 @@ const WIKI: &str = "
     INSERT INTO edits SELECT id, handle, 100 + id, concat('edit', id) FROM users;
     INSERT INTO edits VALUES (21, 'writer1', 102, 'shares a comment');
     INSERT INTO comments SELECT 100 + id, concat('comment', id) FROM users;
+    CREATE TABLE jobs (id int PRIMARY KEY, payload text);
+    INSERT INTO jobs SELECT id, concat('{\"quoted\": {\"userId\": 1}, \"userId\": ', id, '}') FROM users;
     INSERT INTO flags VALUES (1, 1, 'Wiki::User', 'own'), (2, 1, 'Topic', 'other');
     INSERT INTO legacy SELECT id, id * id * id FROM users;
     INSERT INTO topics VALUES (1, 'Who is writer3');";
@@ -63,6 +65,7 @@ async fn sample_reveals_links_types_and_mentions() {
             ("id", "edits", 19),
             ("body", "comments", 19),
             ("id", "flags", 1),
+            ("id", "jobs", 19),
             ("user_id", "legacy", 20),
         ] {
             assert_eq!(

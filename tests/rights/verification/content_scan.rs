@@ -183,3 +183,26 @@ async fn another_worker_resumes_a_scan_and_counts_each_row_once() {
         [10, 1]
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rule_for_a_json_field_covers_only_the_rows_that_have_it() {
+    let events = r#"INSERT INTO event VALUES (1, '{"by": {"id": 1}, "to": "eva@example.com"}'), (2, '{"by": {"id": "1"}}'),
+        (3, '{"by": {"id": 11}}'), (4, '{"id": 1, "to": "bob@example.com"}')"#;
+    for app in SqlFixture::both(&format!("{SHOP}; {events}")).await {
+        let mut shop = Deployment::start(
+            &app,
+            &RULES.replace(
+                "erase: [",
+                "erase: [{table: event, follow: {payload: customer}, jsonPath: by.id}, ",
+            ),
+        )
+        .await;
+        assert_eq!(
+            shop.scan_findings().await,
+            ["UncoveredIdentifiers event.payload 1"]
+        );
+        let id = shop.submit(json!({"email": "eva@example.com"})).await;
+        shop.wait_for_state(&id, "in-review").await.unwrap();
+        assert_eq!(app.query_value("SELECT sum(id) FROM event").await, "7");
+    }
+}
