@@ -70,7 +70,7 @@ postgres_suites() {
   "$DOMICILE_TEST_POSTGRES_BIN/postgres" --version
   component_test instance || status=$?
   component_test rights ledger:: connectors::{postgres,sql_,alternative_identifiers,foreign_keys,opt_outs,quoted_names} \
-    verification connectors::{data_map,discover_proposals,random_schemas,resolution,retention,unrelated_rows} "${excluded[@]}" || status=$?
+    verification connectors::{data_map,discover_proposals,undeclared_joins,random_schemas,resolution,retention,unrelated_rows} "${excluded[@]}" || status=$?
   return "$status"
 }
 

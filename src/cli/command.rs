@@ -29,10 +29,10 @@ pub enum Command<DeskServerArgs: clap::Args = desk::NoDeskServer> {
     ///
     /// `explain workflow NAME` shows how many workers a RightsWorkflow has and needs, and whether it will meet its deadlines.
     Explain(explain::ExplainCommand),
-    /// Draft erasure rules from a PostgreSQL schema, check rules for drift, or count the rows that they would change.
+    /// Draft or update the erasure rules and the data map of a SQL database, check them for drift, or count the rows that they would change.
     ///
     /// With --subject, prints a RightsWorkflow with a reason for each rule. Exits with status 3 if --check finds drift, or if --dry-run finds
-    /// a foreign key that blocks the erasure. The command changes nothing.
+    /// a foreign key that blocks the erasure. The command changes nothing in the database or the cluster.
     Discover(Box<discover::DiscoverCommand>),
     /// Summarize privacy requests by state, target and deadline, or show the evidence for one request. Prints no data subject identifiers.
     Requests(requests::RequestsCommand),

@@ -25,8 +25,8 @@ use super::explain::read_manifests;
 use super::identifier_args::read_identifiers;
 use super::output::print_text;
 use super::terminal_text::TerminalText;
-use domicile_erasure::Subject;
 use domicile_erasure::discovery::{Draft, DraftOptions};
+use domicile_erasure::{HIDDEN_TABLES, Subject};
 use domicile_requests::model::{Finding, Severity};
 
 /// The exit status if a check finds drift, or a dry run finds that the erasure would fail.
@@ -110,7 +110,14 @@ impl DiscoverCommand {
         database: &Database<'_>,
         target: Option<&DeclaredTarget>,
     ) -> anyhow::Result<Draft> {
+        let accepted = Vec::from_iter(
+            target
+                .iter()
+                .flat_map(|target| &target.accepted)
+                .map(|a| a.omission.clone()),
+        );
         let options = DraftOptions {
+            accepted: &accepted,
             subject: self.subject.as_deref(),
             existing: target.map(|target| (target.context(), &target.identifiers[..])),
             accepts_all: self.accept_all,
@@ -141,15 +148,14 @@ impl DiscoverCommand {
             .as_deref()
             .zip(rules)
             .into_iter()
-            .chain([(path, text)])
+            .chain([(path, text.clone())])
         {
             replace_file(path, &content)
                 .with_context(|| format!("failed to write {}", path.display()))?;
         }
+        warn_of_errors(&database, self.parse_targets(&text, path)?).await;
         eprintln!(
-            "Proposed rules: {}. Proposed data map entries: {}. Open decisions (DECIDE): {}.",
-            draft.erase.len(),
-            draft.data_map.len(),
+            "Open decisions (DECIDE): {}. Review the changes before you apply them.",
             draft.decisions()
         );
         Ok(ExitCode::SUCCESS)
@@ -158,7 +164,9 @@ impl DiscoverCommand {
     async fn print_draft(&self) -> anyhow::Result<ExitCode> {
         let database = self.database.locate().await?;
         let draft = self.draft(&database, None).await?;
-        print_text(&draft.to_yaml(&database.workflow_settings()))?;
+        let text = draft.to_yaml(&database.workflow_settings());
+        print_text(&text)?;
+        warn_of_errors(&database, manifests::parse_targets(&text)?).await;
         eprintln!(
             "Active rules: {}. Open decisions (DECIDE): {}. Review the draft before you apply it.",
             draft.rules().len(),
@@ -241,6 +249,23 @@ impl DiscoverCommand {
         }
         Ok(targets)
     }
+}
+
+/// Prints what would keep the active rules of a draft from running.
+async fn warn_of_errors(database: &Database<'_>, targets: Vec<DeclaredTarget>) {
+    let mut text = TerminalText::default();
+    for mut target in targets {
+        let findings = check_target(database, &mut target)
+            .await
+            .unwrap_or_else(|error| vec![Finding::new(Severity::Blocking, format_error(&error))]);
+        for finding in findings
+            .iter()
+            .filter(|f| f.severity == Severity::Blocking || f.name() == HIDDEN_TABLES)
+        {
+            text.push_line(format!("Warning: {}", finding.detail));
+        }
+    }
+    eprint!("{}", text.into_string());
 }
 
 fn ensure_same_engine(database: &Database<'_>, target: &DeclaredTarget) -> anyhow::Result<()> {

@@ -18,11 +18,18 @@ use crate::reach::Reach;
 use domicile_api::rights_targets::{DataMapEntry, SubjectData};
 use domicile_requests::model::{Acceptance, Finding, Severity};
 
+/// The name of the omission for tables that the database user cannot see.
+pub const HIDDEN_TABLES: &str = "hidden tables";
+
 /// Revises the `findings` of the connector's own scan, and adds those of the map.
 pub fn apply(reach: &Reach<'_>, entries: &[DataMapEntry], findings: &mut Vec<Finding>) {
     let declarations = Declarations::new(reach.schema, entries);
     let (declared, undeclared): (Vec<_>, Vec<_>) = list_gaps(reach)
         .into_iter()
+        .filter(|gap| {
+            !matches!(gap.kind, GapKind::SuspectColumn)
+                || declarations.of_table(gap.table).is_some()
+        })
         .partition(|gap| gap.is_declared(&declarations));
 
     // The map answers the guesses about tables and keys, but not a finding that a rule erases too much.
@@ -49,7 +56,7 @@ pub fn apply(reach: &Reach<'_>, entries: &[DataMapEntry], findings: &mut Vec<Fin
         );
         Finding {
             blocks_erasure: true,
-            ..Finding::new(Severity::Omission, detail).with_object("hidden tables")
+            ..Finding::new(Severity::Omission, detail).with_object(HIDDEN_TABLES)
         }
     }));
     merge_omissions(

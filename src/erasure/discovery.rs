@@ -54,6 +54,8 @@ pub struct DraftOptions<'a> {
     pub subject: Option<&'a str>,
     /// The target to update, and the identifiers of its workflow.
     pub existing: Option<(TargetContext<'a>, &'a [String])>,
+    /// The names of that target's accepted omissions.
+    pub accepted: &'a [String],
     pub accepts_all: bool,
     /// Off by default, because the caller may be outside the data's permitted regions.
     pub samples_rows: bool,
@@ -155,6 +157,7 @@ pub async fn draft(
     );
     let existing = ExistingRules {
         written: &rules.erase,
+        accepted: options.accepted,
         reach: Reach::new(&schema, &bound),
         declarations: Declarations::new(&schema, rules.data_map.as_deref().unwrap_or_default()),
     };
@@ -198,11 +201,12 @@ fn plan(
         existing.reach.schema,
         existing.select_tables(|table| existing.is_decided(table)),
     );
-    let ownership = Ownership::new(
-        evidence,
-        &existing.select_tables(|table| existing.reach.graph.has_own_rows(table.oid)),
-        &decided,
-    );
+    // The details of retained rows are likely retained too, so they get no rule.
+    let is_kept =
+        |oid| existing.reach.retained.has_own_rows(oid) && oid != evidence.subject.table.oid;
+    let erased = existing
+        .select_tables(|table| existing.reach.graph.has_own_rows(table.oid) && !is_kept(table.oid));
+    let ownership = Ownership::new(evidence, &erased, &decided);
     let deleted = existing.select_tables(|table| existing.reach.deletes_from(table.oid));
     let is_allowed = |rule: &TableErasure| {
         options.existing.is_none_or(|(_, names)| {
@@ -239,6 +243,7 @@ fn plan(
         ownership: &ownership,
         reach: &Reach::new(schema, &bound),
         declarations: &existing.declarations,
+        accepted: options.accepted,
     }
     .propose();
     // A list that has only comments would count as no map at all.

@@ -2,12 +2,22 @@
 
 use postgres_protocol::escape::escape_literal;
 
+/// NUL and unpaired surrogates. They are valid JSON, but one in anybody's row would make PostgreSQL fail the statement.
+const UNREADABLE_ESCAPES: &str =
+    r"\\u0000|\\ud[89ab][0-9a-f]{2}(?!\\ud[c-f])|(?<![^\\]\\ud[89ab]..)\\ud[c-f][0-9a-f]{2}";
+
 /// Returns the expression for a PostgreSQL column, unless its type cannot hold JSON. It can be indexed.
 pub fn postgresql_sql(column: &str, type_name: &str, path: &str) -> Option<String> {
+    let readable = format!(
+        "pg_catalog.regexp_replace({column}::pg_catalog.text, {}, {}, 'gi')::pg_catalog.json",
+        escape_literal(UNREADABLE_ESCAPES),
+        escape_literal(r"\\u0001")
+    );
     let document = match type_name {
-        "json" | "jsonb" => column.to_owned(),
+        "jsonb" => column.to_owned(),
+        "json" => readable,
         "text" | "varchar" => format!(
-            "CASE WHEN {column} OPERATOR(pg_catalog.~) '^[[:space:]]*[{{]' THEN {column}::pg_catalog.json END"
+            "CASE WHEN {column} OPERATOR(pg_catalog.~) '^[[:space:]]*[{{]' THEN {readable} END"
         ),
         _ => return None,
     };

@@ -85,6 +85,7 @@ mod retaining_connector;
 mod table_name_matching;
 
 pub use connector::{Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults};
+pub use data_map::HIDDEN_TABLES;
 pub use export::ExportWriter;
 pub use mysql::{MySqlAddress, MySqlConnector};
 pub use postgresql::{PostgreSqlConnector, ReplayableRules, SocketAddress};

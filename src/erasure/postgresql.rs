@@ -447,6 +447,9 @@ impl PostgreSqlConnector {
         for table in catalog.tables.values_mut() {
             table.may_delete |= self.is_read_only || self.writes_opt_outs;
         }
+        if matches!(self.source, ConnectionSource::Socket(_)) {
+            Box::pin(self.mark_distinct_parent_keys(connection, listed, &mut catalog)).await?;
+        }
         catalog.set_grantor(self.grantor());
         let mut rules = resolve_rules(listed, &catalog).map_err(ConnectorError::for_batch)?;
         for column in rules.iter_mut().flat_map(|rule| &mut rule.cleared_columns) {

@@ -306,6 +306,7 @@ fn selects_all_rows_of(rule: &TableErasure, other: &TableErasure) -> bool {
         &other.parent_key,
         &other.json_path,
     ) && (rule.only.is_empty() || rule.only == other.only)
+        && (rule.ignore_other_references || !other.ignore_other_references)
 }
 
 /// Returns the normalized names of the identifiers and of the columns that hold them, except for short and
@@ -313,7 +314,7 @@ fn selects_all_rows_of(rule: &TableErasure, other: &TableErasure) -> bool {
 /// table.
 pub fn identifier_names<'r>(rules: impl IntoIterator<Item = &'r TableErasure>) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    for rule in rules {
+    for rule in rules.into_iter().filter(|rule| rule.json_path.is_none()) {
         names.extend(rule.columns.iter().flat_map(|(column, identifier)| {
             [column, identifier].map(|name| normalize_name(name))
         }));

@@ -153,8 +153,27 @@ impl RetentionRules {
                 .iter()
                 .any(|rule| rule.only.is_empty() && names(&rule.table, table))
         };
+        let is_followed = |(table, columns): (&str, &str)| {
+            self.retain.iter().any(|rule| {
+                rule.only.is_empty()
+                    && names(&rule.table, table)
+                    && columns
+                        .split(',')
+                        .all(|c| rule.columns.contains_key(c) || rule.follow.contains_key(c))
+            })
+        };
+        let is_key = |name: &str| {
+            foreign_keys.keys.iter().any(|key| {
+                key.refers_to.is_some()
+                    && name == format!("{}.{}", key.table_name, key.columns.join(","))
+            })
+        };
         findings.retain(|f| {
-            f.severity != Severity::Omission || !f.about.as_deref().is_some_and(is_covered)
+            f.severity != Severity::Omission
+                || !f.about.as_deref().is_some_and(|name| {
+                    is_covered(name)
+                        || is_key(name) && name.rsplit_once('.').is_some_and(is_followed)
+                })
         });
         for key in foreign_keys
             .keys

@@ -77,6 +77,7 @@ pub fn rule_by_key(rule: &TableErasure, name: &str) -> Option<TableErasure> {
         serde_json::from_str(name.strip_prefix(KEY_PREFIX)?).ok()?;
     (table == rule.table && rule.joined_tables().next().is_none()).then(|| TableErasure {
         columns: [(column, name.to_owned())].into(),
+        json_path: None,
         compare: Vec::new(),
         ..rule.clone()
     })

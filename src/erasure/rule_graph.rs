@@ -354,7 +354,10 @@ impl<'a> RuleGraph<'a> {
     /// column that is not a foreign key.
     #[must_use]
     pub fn identifies_subjects(&self, table: u32) -> bool {
-        let mut columns = self.own_rules_of(table).flat_map(|(_, r)| r.columns.keys());
+        let mut columns = self
+            .own_rules_of(table)
+            .filter(|(_, r)| r.json_path.is_none())
+            .flat_map(|(_, r)| r.columns.keys());
         columns.any(|column| !self.is_foreign_key_column(table, column))
     }
 
@@ -504,7 +507,10 @@ fn keeps_reference(rule: &TableErasure, key: &ForeignKey<'_>) -> bool {
 /// Returns whether a rule clears only the columns by which it finds a row.
 #[must_use]
 pub fn clears_only_matched_columns(rule: &TableErasure) -> bool {
-    !rule.clear_columns.is_empty() && rule.clear_columns.iter().all(|c| matches_column(rule, c))
+    // A JSON document is content, and not only a reference.
+    rule.json_path.is_none()
+        && !rule.clear_columns.is_empty()
+        && rule.clear_columns.iter().all(|c| matches_column(rule, c))
 }
 
 /// Returns all nodes that are reachable from `start` through `next`, including `start`.

@@ -93,6 +93,13 @@ impl Table {
         self.columns.iter().find(|column| column.name == name)
     }
 
+    /// Returns whether a column is a unique number or UUID other than the primary key, such as an insurance number.
+    pub fn is_alternate_number(&self, column: &Column) -> bool {
+        column.unique
+            && matches!(column.class(), TypeClass::Number | TypeClass::Uuid)
+            && !self.primary_key.contains(&column.name)
+    }
+
     /// Returns the primary key if it has a single column.
     pub fn id_column(&self) -> Option<&Column> {
         match self.primary_key.as_slice() {

@@ -7,7 +7,7 @@ use crate::connector::Connector;
 use crate::coverage::merge_omissions;
 use crate::guards::TargetVersion;
 use crate::reach::{BoundRules, Reach};
-use crate::schema::Schema;
+use crate::schema::{Schema, TypeClass};
 use crate::{data_map, guessed_omissions};
 use domicile_api::rights_targets::{Resolution, RulesFile, TableErasure};
 use domicile_requests::data_map::{MappedTable, TableEffect};
@@ -143,6 +143,7 @@ fn check_schema(
 ) -> Vec<MappedTable> {
     let bound = context.bind(schema, rules);
     let reach = Reach::new(schema, &bound);
+    findings.extend(check_join_types(&reach));
     match &rules.data_map {
         Some(entries) => {
             merge_omissions(findings, guessed_omissions::check_triggers(&reach));
@@ -167,6 +168,17 @@ fn check_schema(
     let mut tables = data_map::summary::summarize(&reach, rules);
     tables.retain(|table| table.effect != TableEffect::Unmapped || !covered.contains(&table.name));
     tables
+}
+
+/// Reports the joins without a foreign key that PostgreSQL has no operator for. The MySQL connector checks its own.
+fn check_join_types(reach: &Reach<'_>) -> Option<Finding> {
+    reach.graph.rules.iter().filter(|listed| !reach.schema.is_mysql && listed.rule.json_path.is_none()).find_map(|listed| {
+let (column, parent) = listed.rule.follow.iter().find(|(column, _)| !reach.graph.is_foreign_key_column(listed.table, column))?;
+let (table, parent) = (reach.schema.find_table(&listed.rule.table).filter(|t| t.oid == listed.table)?, reach.schema.find_table(parent)?);
+let (column, key) = (table.column(column)?, parent.column(reach.graph.parent_key(listed.rule, parent.oid)?.first()?)?);
+let detail = format!("{}.{} is of type {}, and cannot refer to {}.{} of type {}: set parentKey or jsonPath, or use `where`", table.name, column.name, column.type_name, parent.name, key.name, key.type_name);
+(column.class() != key.class() && column.class() != TypeClass::Other).then(|| Finding::new(Severity::Blocking, detail))
+})
 }
 
 fn summarize_excess(findings: &mut Vec<Finding>) {

@@ -8,6 +8,7 @@
 //! spelling as the original erasure did. Errors and `Debug` output never contain an identifier.
 
 use crate::model::Identifiers;
+use crate::workflow_file::has_v3_fields;
 use anyhow::anyhow;
 use domicile_api::rights_targets::{OptOutPurpose, Resolution, TableErasure};
 use domicile_shared::encryption::{self, Keyring};
@@ -30,6 +31,7 @@ pub struct ErasureJournalEntry {
     #[serde(rename = "people")]
     pub subjects: Vec<Identifiers>,
     /// The rules that select the data subjects' rows.
+    #[serde(alias = "rulesV3")]
     pub rules: Vec<TableErasure>,
     /// For the rules that search by an address, by their index: a rule that selects the same rows by
     /// the primary keys that `subjects` have.
@@ -49,9 +51,19 @@ pub struct ErasureJournalEntry {
 impl ErasureJournalEntry {
     /// Encrypts the entry for an age recipient. Fails if `recipient` is not a valid public key.
     pub fn encrypt(&self, recipient: &str) -> anyhow::Result<Vec<u8>> {
-        let plaintext = serde_json::to_vec(self)
+        let mut entry = serde_json::to_value(self)
             .map_err(|_| anyhow!("failed to serialize the entry as JSON"))?;
-        Ok(encryption::encrypt(recipient, &plaintext)?)
+        // An older release must fail on these rules, instead of ignoring their fields and erasing other people.
+        if self.rules.iter().any(has_v3_fields)
+            && let Some(fields) = entry.as_object_mut()
+            && let Some(rules) = fields.remove("rules")
+        {
+            fields.insert("rulesV3".into(), rules);
+        }
+        Ok(encryption::encrypt(
+            recipient,
+            entry.to_string().as_bytes(),
+        )?)
     }
 
     /// Decrypts and parses an entry. Fails if no key matches or the content is invalid.

@@ -154,8 +154,13 @@ struct V2Section {
     targets: Vec<Target>,
 }
 
-/// Like [`V2_KEY`], for a workflow with a data map, a content scan, a `parentKey`, a `jsonPath` or a large set of rules.
+/// Like [`V2_KEY`], for a workflow with a data map, a content scan, newer fields of rules or a large set of rules.
 pub const V3_KEY: &str = "v3";
+/// Returns whether an older release would run the rule with another join.
+pub(crate) fn has_v3_fields(rule: &TableErasure) -> bool {
+    rule.parent_key.is_some() || rule.json_path.is_some() || rule.ignore_other_references
+}
+
 /// Longer target lists are compressed, because a ConfigMap holds only 1 MiB.
 const MAX_PLAIN_TARGETS_BYTES: usize = 64 << 10;
 const MAX_TARGETS_BYTES: u64 = 64 << 20;
@@ -382,10 +387,7 @@ impl Target {
         self.system.data_map().is_some()
             || self.system.content_scan().is_some()
             || self.table_rules().len() > RulesFile::MAX_INLINE_RULES
-            || self
-                .table_rules()
-                .iter()
-                .any(|rule| rule.parent_key.is_some() || rule.json_path.is_some())
+            || self.table_rules().iter().any(has_v3_fields)
     }
 
     /// Returns a digest of the target's rules (which select a data subject's data) and of the

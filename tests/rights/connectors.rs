@@ -70,6 +70,7 @@ mod storage_targets;
 mod storage_writes;
 pub mod suite;
 mod tls;
+mod undeclared_joins;
 mod unrelated_rows;
 pub mod webhook;
 mod webhook_responses;

@@ -72,13 +72,18 @@ pub struct TableErasure {
     #[schemars(schema_with = "follow_schema")]
     pub referenced_by: BTreeMap<String, String>,
 
+    /// Whether a row counts as shared only while another data subject refers to it from the table in `referencedBy`. For example, a paper is
+    /// anonymized with its last author, although reviews refer to it. Requires `clearColumns`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_other_references: bool,
+
     /// Column of the parent table whose values the column in `follow` or `referencedBy` holds, if no foreign key declares that. It must have a
     /// unique index of its own. For `follow`, it defaults to the primary key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64), regex(pattern = table_name::COLUMN))]
     pub parent_key: Option<String>,
 
-    /// Field that holds the reference, if the column in `follow` holds JSON. Dots separate nested fields, as in `customer.id`.
+    /// Field to compare, if the only column in `where` or `follow` holds JSON. Dots separate nested fields, as in `customer.id`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(
         length(min = 1, max = 200),

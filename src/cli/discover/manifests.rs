@@ -54,12 +54,12 @@ impl DeclaredTarget {
         }
     }
 
-    /// Fails if a field is unknown. Deserializing drops it, and a misspelled `clearColumns` means deletion.
+    /// Fails if a rule is malformed or a field is unknown. Deserializing drops such a field, and a misspelled `clearColumns` means deletion.
     pub fn reject_unknown_fields(&self) -> anyhow::Result<()> {
         let unknown = self
             .errors
             .iter()
-            .find(|error| error.ends_with(UNKNOWN_FIELD));
+            .find(|error| error.ends_with(UNKNOWN_FIELD) || error.contains(".erase["));
         unknown.map_or(Ok(()), |error| Err(anyhow!("{error}")))
     }
 

@@ -187,10 +187,19 @@ impl<'a> Matcher<'a> {
                 .map(|(path, range)| (path, row.get(range.clone()).unwrap_or_default()))
         };
         matches.rows += 1;
-        if matches.needs_owners || plan.retained.is_some_and(|flag| !at(flag).is_empty()) {
+        if matches.needs_owners {
             return;
         }
+        let is_kept = plan.retained.is_some_and(|flag| !at(flag).is_empty());
         for (index, (column, value)) in plan.columns.iter().zip(row).enumerate() {
+            if is_kept
+                && !plan
+                    .owners
+                    .iter()
+                    .any(|(path, _)| path.cleared.contains(&column.column.name))
+            {
+                continue;
+            }
             matches.bytes += value.len() as u64;
             matches.is_truncated |= value.len() >= MAX_VALUE_CHARS;
             self.match_value(column, value);

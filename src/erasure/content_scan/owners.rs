@@ -3,7 +3,7 @@
 use super::reader::ContentReader;
 use crate::json_fields;
 use crate::reach::Reach;
-use crate::schema::{Column, Table, TypeClass};
+use crate::schema::{Table, TypeClass};
 use domicile_api::rights_targets::TableErasure;
 
 /// Beyond these limits, a row's owner counts as unknown.
@@ -18,7 +18,7 @@ pub enum Expression<'a> {
 /// One way by which an erasure reaches the rows of a table.
 pub struct OwnerPath<'a> {
     /// The columns that it clears. If empty, it deletes the rows.
-    cleared: &'a [String],
+    pub cleared: &'a [String],
     /// The owner's identifiers, sorted by name. Empty if no expression can name the owner.
     pub identifiers: Vec<(&'a String, Expression<'a>)>,
 }
@@ -116,12 +116,24 @@ impl<'a> PathBuilder<'a, '_> {
         depth: usize,
     ) -> Option<Vec<OwnerPath<'a>>> {
         let graph = &self.reach.graph;
+        let field = rule.json_path.as_ref().and_then(|path| {
+            let column = table.column(rule.columns.keys().chain(rule.follow.keys()).next()?)?;
+            let document = self.render(&Expression::Column(&column.name), depth);
+            if self.reach.schema.is_mysql {
+                Some(json_fields::mysql_sql(&document, path))
+            } else {
+                json_fields::postgresql_sql(&document, &column.type_name, path)
+            }
+        });
         let Some((column, parent)) = rule.follow.first_key_value() else {
-            let mut identifiers = Vec::from_iter(
-                rule.columns
-                    .iter()
-                    .map(|(column, name)| (name, Expression::Column(column))),
-            );
+            let mut identifiers = Vec::from_iter(rule.columns.iter().map(|(column, name)| {
+                (
+                    name,
+                    field
+                        .clone()
+                        .map_or(Expression::Column(column), Expression::Computed),
+                )
+            }));
             identifiers.sort_by_key(|(name, _)| *name);
             return rule.referenced_by.is_empty().then(|| {
                 vec![OwnerPath {
@@ -131,9 +143,9 @@ impl<'a> PathBuilder<'a, '_> {
             });
         };
         let parent = graph.table_by_name(parent)?;
-        if let Some(path) = &rule.json_path {
+        if let Some(field) = field {
             return self.join_field(
-                (table.column(column)?, path),
+                &field,
                 parent,
                 graph.parent_key(rule, parent)?.first()?,
                 depth,
@@ -159,7 +171,7 @@ impl<'a> PathBuilder<'a, '_> {
     /// Like [`Self::join`], for a JSON field. Returns `None` if no index would lead to the owner.
     fn join_field(
         &self,
-        (column, path): (&Column, &str),
+        field: &str,
         parent: u32,
         key: &String,
         depth: usize,
@@ -169,12 +181,7 @@ impl<'a> PathBuilder<'a, '_> {
             depth + 1,
             self.reach.schema.is_mysql,
         );
-        let document = self.render(&Expression::Column(&column.name), depth);
-        let field = if is_mysql {
-            json_fields::mysql_sql(&document, path)
-        } else {
-            json_fields::postgresql_sql(&document, &column.type_name, path)?
-        };
+
         let source = format!(
             "{} AS t{inner} WHERE {} = {field}",
             self.sql.table_sql(parent),
@@ -183,7 +190,7 @@ impl<'a> PathBuilder<'a, '_> {
         let mut paths = self.paths(parent, inner);
         for (_, expression) in paths.iter_mut().flat_map(|path| &mut path.identifiers) {
             *expression = Expression::Computed(match &*expression {
-                Expression::Column(name) if *name == key => field.clone(),
+                Expression::Column(name) if *name == key => field.to_owned(),
                 other if !is_mysql && parent.column(key)?.class() == TypeClass::Text => format!(
                     "(SELECT {} FROM {source} LIMIT 1)",
                     self.render(other, inner)

@@ -4,8 +4,8 @@ use super::declarations::Declarations;
 use crate::coverage::{follow_remedy, format_key_map};
 use crate::reach::Reach;
 use crate::rule_graph::ForeignKey;
-use crate::schema::Table;
-use crate::schema::links::{LinkSource, Links};
+use crate::schema::links::{Link, LinkSource, Links};
+use crate::schema::{Column, Table};
 
 pub struct Gap<'a> {
     pub table: &'a Table,
@@ -23,6 +23,9 @@ pub enum GapKind<'a> {
     KeptColumn,
     /// No rule searches a column that is named like the data subject's address.
     UnsearchedAddress,
+    /// In a table without a rule, the column is named like personal data or like a link to the data subject's rows. It
+    /// needs an entry of its own, so that `None` for the table cannot hide a migration.
+    SuspectColumn,
     /// No rule follows a foreign key into or out of the data subject's rows.
     ForeignKey(ForeignKey<'a>),
 }
@@ -44,15 +47,31 @@ pub fn list_gaps<'a>(reach: &Reach<'a>) -> Vec<Gap<'a>> {
             });
         };
         if !reach.is_covered(table.oid) {
-            let mut guessed = links
-                .outgoing(table.oid)
-                .iter()
-                .filter(|link| link.source == LinkSource::Name);
-            add(
-                &[],
-                GapKind::Table,
-                guessed.any(|link| !reach.keeps_key(link.parent.oid, &link.parent.primary_key)),
-            );
+            let guessed = Vec::from_iter(links.outgoing(table.oid).iter().filter(|link| {
+                link.source == LinkSource::Name && reach.has_subject_rows(link.parent.oid)
+            }));
+            let is_lost = |link: &&Link<'_>| {
+                !reach.keeps_key(
+                    link.parent.oid,
+                    link.key.map_or(&link.parent.primary_key, |key| {
+                        std::slice::from_ref(&key.name)
+                    }),
+                )
+            };
+            add(&[], GapKind::Table, guessed.iter().any(is_lost));
+            for column in table.columns.iter().filter(|c| {
+                !reach.is_searched(table, &c.name)
+                    && !reach.graph.is_foreign_key_column(table.oid, &c.name)
+            }) {
+                let link = guessed.iter().find(|link| link.column == column);
+                if link.is_some() || column.is_personal() {
+                    add(
+                        std::slice::from_ref(&column.name),
+                        GapKind::SuspectColumn,
+                        link.is_some_and(is_lost),
+                    );
+                }
+            }
         }
         for key in reach.graph.outgoing(table.oid) {
             if (reach.has_subject_rows(key.child) || reach.has_subject_rows(key.parent))
@@ -72,10 +91,15 @@ pub fn list_gaps<'a>(reach: &Reach<'a>) -> Vec<Gap<'a>> {
                 false,
             );
         }
+        let is_number = |c: &Column| {
+            reach.graph.identifies_subjects(table.oid)
+                && table.is_alternate_number(c)
+                && !reach.is_searched(table, &c.name)
+        };
         for column in table
             .columns
             .iter()
-            .filter(|c| c.can_carry_content() && !reach.is_retained(table.oid))
+            .filter(|c| (c.can_carry_content() || is_number(c)) && !reach.is_retained(table.oid))
         {
             let rules = reach.rules_keeping(table.oid, column);
             if !rules.is_empty() {
@@ -139,6 +163,9 @@ impl Gap<'_> {
             GapKind::Table => {
                 format!("no rule erases or retains rows of {name}: add a rule for the table")
             }
+            GapKind::SuspectColumn => format!(
+                "{table} is declared as None, but {name} is named like personal data or a link to it: add a rule for the table"
+            ),
             GapKind::KeptColumn => format!(
                 "{name} remains in the rows that an erasure anonymizes: add it to clearColumns"
             ),

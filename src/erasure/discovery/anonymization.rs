@@ -58,6 +58,7 @@ impl Evidence<'_> {
         let is_name = |column: &Column| {
             column.is_secret()
                 || column.is_personal()
+                || table.is_alternate_number(column)
                 || self.sample.profile(table, column).mentions_others(None)
         };
         let columns = table

@@ -82,9 +82,11 @@ impl ColumnProfile {
             value.len() > MAX_CATEGORY_LENGTH
                 || categories.insert(value.to_owned()) && categories.len() > MAX_CATEGORIES
         });
+        let mut addresses = Vec::new();
         extract(value, &[TokenKind::Email], |_, address| {
-            self.addresses += usize::from(address == value)
+            addresses.push(address.to_owned())
         });
+        self.addresses += usize::from(addresses == [value]);
         if value.starts_with('{')
             && let Ok(object) = serde_json::from_str(value)
         {
@@ -100,6 +102,7 @@ impl ColumnProfile {
         let words = words
             .map(|word| word.trim_matches(['.', '\'']))
             .chain([value])
+            .chain(addresses.iter().map(String::as_str))
             .filter(|word| word.len() >= MIN_MENTION_LENGTH && !is_opaque(word));
         self.mentions
             .extend(BTreeSet::from_iter(words.filter_map(locate)));
@@ -160,6 +163,10 @@ impl ColumnProfile {
 
     pub fn holds_json(&self) -> bool {
         self.count > 0 && self.documents == self.count
+    }
+
+    pub fn count_subject_keys(&self) -> usize {
+        self.keys.len()
     }
 
     pub fn is_numeric(&self) -> bool {

@@ -54,7 +54,11 @@ impl Evidence<'_> {
             || profile
                 .is_category()
                 .unwrap_or_else(|| column.is_metadata());
-        column.can_carry_content() && !column.generated && (column.is_content() || !is_plain)
+        !column.generated
+            && (column.can_carry_content() && (column.is_content() || !is_plain)
+                || table.oid == self.subject.table.oid
+                    && table.is_alternate_number(column)
+                    && !self.subject.key.contains_key(&column.name))
     }
 
     /// Returns whether a column is in a link to a table other than those in `accounts`, whose keys can be names.

@@ -14,6 +14,8 @@ pub struct ExistingRules<'a> {
     pub written: &'a [TableErasure],
     pub reach: Reach<'a>,
     pub declarations: Declarations<'a>,
+    /// The names of the accepted omissions.
+    pub accepted: &'a [String],
 }
 
 impl ExistingRules<'_> {
@@ -28,7 +30,16 @@ impl ExistingRules<'_> {
     }
 
     pub fn is_decided(&self, table: &Table) -> bool {
-        self.reach.has_subject_rows(table.oid) || self.declarations.of_table(table).is_some()
+        self.reach.has_subject_rows(table.oid)
+            || self.declarations.of_table(table).is_some()
+            || self.accepted.contains(&self.reach.name(table))
+    }
+
+    fn is_column_decided(&self, table: &Table, column: &String) -> bool {
+        self.declarations.of_column(table, column).is_some()
+            || [table.name.clone(), format!("{}.{column}", table.name)]
+                .iter()
+                .any(|name| self.accepted.contains(name))
     }
 
     /// Returns whether a proposed rule would override a decision. In a decided table, only a foreign key can be open.
@@ -37,7 +48,7 @@ impl ExistingRules<'_> {
             evidence
                 .schema
                 .find_table(table)
-                .is_some_and(|t| self.declarations.of_column(t, column).is_some())
+                .is_some_and(|t| self.is_column_decided(t, column))
         };
         let is_open_key = |table: &Table| {
             self.reach.graph.outgoing(table.oid).iter().any(|key| {
@@ -70,7 +81,7 @@ impl ExistingRules<'_> {
             let mut columns = evidence.anonymize(table);
             columns.retain(|(column, _)| {
                 !self.reach.is_retained(table.oid)
-                    && self.declarations.of_column(table, &column.name).is_none()
+                    && !self.is_column_decided(table, &column.name)
                     && self
                         .reach
                         .rules_keeping(table.oid, column)

@@ -9,7 +9,7 @@ use crate::data_map::declarations::Declarations;
 use crate::data_map::gaps::{Gap, GapKind, list_gaps};
 use crate::reach::Reach;
 use crate::rule_graph::{matches_column, reachable};
-use crate::schema::{Column, Table, is_valid_name};
+use crate::schema::{Column, Table, TypeClass, is_valid_name};
 use domicile_api::rights_targets::{DataMapEntry, SubjectData};
 
 const MAX_NOTE_CHARS: usize = 100;
@@ -20,6 +20,7 @@ pub struct EntryPlanner<'a> {
     /// The reach of the existing and the proposed rules.
     pub reach: &'a Reach<'a>,
     pub declarations: &'a Declarations<'a>,
+    pub accepted: &'a [String],
 }
 
 pub fn to_proposal(
@@ -52,10 +53,9 @@ pub fn to_proposal(
 impl EntryPlanner<'_> {
     pub fn propose(&self) -> Vec<Proposal<DataMapEntry>> {
         let mut gaps: BTreeMap<u32, Vec<Gap<'_>>> = BTreeMap::new();
-        for gap in list_gaps(self.reach)
-            .into_iter()
-            .filter(|gap| !gap.is_declared(self.declarations))
-        {
+        for gap in list_gaps(self.reach).into_iter().filter(|gap| {
+            !gap.is_declared(self.declarations) && !self.accepted.contains(&gap.name(self.reach))
+        }) {
             gaps.entry(gap.table.oid).or_default().push(gap);
         }
         let links = &self.evidence.links;
@@ -75,9 +75,16 @@ impl EntryPlanner<'_> {
             .iter()
             .filter(|table| is_valid_name(&table.name))
         {
-            let gaps = gaps.remove(&table.oid).unwrap_or_default();
+            let mut gaps = gaps.remove(&table.oid).unwrap_or_default();
             if gaps.iter().any(|gap| matches!(gap.kind, GapKind::Table)) {
-                proposals.push(self.propose_table(table, related.contains(&table.oid)));
+                let proposal = self.propose_table(table, related.contains(&table.oid));
+                gaps.retain(|gap| {
+                    proposal.topic == Topic::CleanTables
+                        || !matches!(gap.kind, GapKind::SuspectColumn)
+                });
+                proposals.push(proposal);
+            } else if self.declarations.of_table(table).is_none() {
+                gaps.retain(|gap| !matches!(gap.kind, GapKind::SuspectColumn));
             }
             let mut by_topic: BTreeMap<Topic, Vec<String>> = BTreeMap::new();
             for column in table.columns.iter().filter(|c| {
@@ -118,11 +125,28 @@ impl EntryPlanner<'_> {
         // The name of a product is a label, but that of a person or of something that people create is not.
         let has_labels = !table.holds_people()
             && !table.records_activity()
-            && self.evidence.links.outgoing(table.oid).is_empty();
-        let has_content = |c: &Column| self.has_content(table, c) && !(has_labels && c.is_label());
+            && self.evidence.links.outgoing(table.oid).is_empty()
+            && (!self.evidence.links.incoming(table.oid).is_empty()
+                || table.columns.iter().all(|c| c.class() != TypeClass::Time));
+        let is_unknown_key = |c: &Column| {
+            !is_related
+                && c.referent().1
+                && table.id_column() != Some(c)
+                && self.evidence.links.outgoing(table.oid).is_empty()
+        };
+        let has_content = |c: &Column| {
+            self.has_content(table, c) && !(has_labels && c.is_label()) || is_unknown_key(c)
+        };
         // Numbers can be personal data too, if their row is the data subject's.
         let is_own =
             !self.ownership.routes(table).is_empty() && !self.reach.has_subject_rows(table.oid);
+        let is_own = is_own
+            || self
+                .evidence
+                .links
+                .outgoing(table.oid)
+                .iter()
+                .any(|link| self.reach.retained.has_own_rows(link.parent.oid));
         match table.list_columns(has_content).or(is_own.then(String::new)) {
             Some(columns) => to_proposal(
                 if is_related {
@@ -175,6 +199,17 @@ impl EntryPlanner<'_> {
                 GapKind::UnsearchedAddress => Topic::RelatedTables,
                 GapKind::KeptColumn if self.has_content(table, column) => Topic::KeptContent,
                 GapKind::KeptColumn => Topic::KeptColumns,
+                // The rows say something about the account that they refer to, even if they are another's.
+                GapKind::ForeignKey(key)
+                    if self.ownership.accounts.contains(&key.parent)
+                        && table.columns.iter().any(Column::is_content) =>
+                {
+                    Topic::RelatedTables
+                }
+                GapKind::SuspectColumn if self.declarations.of_table(table).is_some() => {
+                    Topic::RelatedTables
+                }
+                GapKind::SuspectColumn => Topic::CleanTables,
                 GapKind::Table | GapKind::ForeignKey(_) => Topic::Keys,
             });
         topics.min()

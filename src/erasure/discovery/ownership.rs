@@ -7,8 +7,8 @@ use super::column_profile::MIN_VALUES;
 use crate::guessed_omissions::is_attachment;
 use crate::schema::links::{Link, LinkSource};
 use crate::schema::vocabulary::{
-    ACCOUNT_TABLES, AUTHORED_TABLES, FINANCIAL_TABLES, ORIGIN_ROLES, PART_TABLES, PEOPLE_TABLES,
-    PRIVATE_TABLES, SHARED_TABLES, is_role,
+    ACCOUNT_TABLES, AUTHORED_TABLES, FINANCIAL_TABLES, JOINT_OWNERS, ORIGIN_ROLES, PART_TABLES,
+    PEOPLE_TABLES, PRIVATE_TABLES, SHARED_TABLES, is_role,
 };
 use crate::schema::{Column, Table, TableKind, is_valid_name};
 
@@ -20,6 +20,8 @@ pub enum Route<'a> {
     Existing,
     Child(&'a Link<'a>),
     Parent(&'a Link<'a>),
+    /// A table such as `paper_authors` lists the owners.
+    Joint(&'a Link<'a>),
     Address(&'a Column),
     /// A JSON field holds a key of the data subject.
     Field {
@@ -80,8 +82,9 @@ impl<'a> Ownership<'a> {
             this.find_owner(table)
                 .map(|link| this.with_other_types(link))
         });
-        while ownership.add_all(|this, table| this.find_container(table, true))
-            || ownership.add_all(|this, table| this.find_container(table, false))
+        ownership.add_all(Self::find_joint_owners);
+        while (0..3)
+            .any(|max_rank| ownership.add_all(|this, table| this.find_container(table, max_rank)))
             || ownership.add_all(Self::find_address)
             || ownership.add_all(Self::find_field)
         {}
@@ -144,8 +147,12 @@ impl<'a> Ownership<'a> {
         let names_account = words
             .iter()
             .any(|word| *word == link.parent.noun() || PEOPLE_TABLES.contains(word.as_str()));
-        let is_essential =
-            link.is_mandatory() || link.column.in_unique_index || link.source == LinkSource::Values;
+        let is_essential = link.is_mandatory()
+            || link.column.in_unique_index
+            || link.source == LinkSource::Values
+            || names_account
+                && self.count_referrers(link.child) == 0
+                && link.child.columns.iter().any(Column::is_personal);
         match () {
             () if self.evidence.select_children(link).is_none()
                 || self.evidence.is_shared(link) =>
@@ -175,6 +182,7 @@ impl<'a> Ownership<'a> {
         let (_, link) = ranked.min_by_key(|(rank, link)| {
             (
                 *rank,
+                link.source == LinkSource::Values,
                 !link.is_mandatory(),
                 link.parent.oid != self.evidence.subject.table.oid,
             )
@@ -188,7 +196,32 @@ impl<'a> Ownership<'a> {
                     .links_from(other.parent)
                     .any(|l| self.accounts.contains(&l.parent.oid))
         };
-        (link.is_mandatory() || !self.links_from(table).any(is_detail)).then_some(link)
+        let extends_other = self
+            .links_from(table)
+            .any(|other| other.is_declared() && table.id_column() == Some(other.column));
+        (link.is_mandatory() || !extends_other && !self.links_from(table).any(is_detail))
+            .then_some(link)
+    }
+
+    fn find_joint_owners(&self, table: &Table) -> Option<Vec<Route<'a>>> {
+        let lists_owners = |link: &&Link<'_>| {
+            let words = link.child.name_words();
+            let role = words
+                .strip_prefix(&table.name_words()[..])
+                .and_then(<[_]>::first);
+            link.is_declared()
+                && link.is_joinable()
+                && self.is_owned(link.child)
+                && role.is_some_and(|role| JOINT_OWNERS.contains(role.as_str()))
+        };
+        let link = self
+            .evidence
+            .links
+            .incoming(table.oid)
+            .iter()
+            .find(lists_owners)?;
+        (!table.holds_people() && !SHARED_TABLES.contains(table.noun().as_str()))
+            .then(|| vec![Route::Joint(link)])
     }
 
     /// Adds the other owned types of a polymorphic column.
@@ -206,8 +239,8 @@ impl<'a> Ownership<'a> {
             .collect()
     }
 
-    /// Finds the owned row that the rows of a table are a part of.
-    fn find_container(&self, table: &Table, by_name_only: bool) -> Option<Vec<Route<'a>>> {
+    /// Finds the owned row that the rows of a table are a part of. Weaker links wait until no stronger one is left.
+    fn find_container(&self, table: &Table, max_rank: u8) -> Option<Vec<Route<'a>>> {
         // A guest who comments on the data subject's post has no account.
         let has_author = AUTHORED_TABLES.contains(table.noun().as_str())
             && table.columns.iter().any(Column::is_personal)
@@ -223,6 +256,19 @@ impl<'a> Ownership<'a> {
             });
         // A composite key can include the column of the parent's owner.
         let names_owner = |link: &Link<'_>| matches!(self.routes(link.parent), [Route::Child(own)] if link.columns.len() > 1 && link.columns.iter().any(|c| c.name == own.column.name));
+        let rank = |link: &Link<'_>| {
+            if link.column.not_null {
+                u8::from(!names_owner(link) && !link.extends_parent())
+            } else {
+                2
+            }
+        };
+        // The rows of `widget_fields` belong to their widget, whatever else they refer to.
+        let has_namesake = self.links_from(table).any(|link| {
+            link.column.not_null
+                && link.parent.oid != table.oid
+                && table.name_words().starts_with(&link.parent.name_words())
+        });
         let containers = self.links_from(table).filter(|link| {
             let is_plain = link.names_parent() || link.filter.is_some() || link.extends_parent();
             let is_part = link.is_mandatory() && (is_plain || link.is_declared())
@@ -235,14 +281,13 @@ impl<'a> Ownership<'a> {
                 && link.is_joinable()
                 && !self.evidence.is_shared(link)
                 && (!has_author || is_private(link.parent))
-                && (!by_name_only
-                    || names_owner(link)
-                    || link.extends_parent() && link.is_mandatory())
+                && rank(link) <= max_rank
+                && (!has_namesake || rank(link) == 0)
         });
         Some(self.with_other_types(containers.min_by_key(|link| {
             (
                 !names_owner(link),
-                !link.is_mandatory(),
+                rank(link),
                 !link.extends_parent(),
                 !link.names_parent(),
             )
@@ -319,8 +364,11 @@ impl<'a> Ownership<'a> {
             && self
                 .links_from(table)
                 .any(|link| link.is_declared() && link.is_mandatory());
+        // Files that ownerless rows use too are a library, except for an account's own.
+        let is_library = !is_named && !incoming.iter().all(|link| self.is_owned(link.child));
         let routes = incoming.iter().filter(|link| {
-            self.is_owned(link.child)
+            (!is_library || self.accounts.contains(&link.child.oid))
+                && self.is_owned(link.child)
                 && link.is_joinable()
                 && link.child.schema == table.schema
                 && (is_named

@@ -102,6 +102,7 @@ impl<'a> Planner<'a> {
                 None | Some(Route::Subject | Route::Existing) => Topic::Subject,
                 Some(Route::Address(_)) => Topic::Addresses,
                 Some(Route::Field { .. }) => Topic::JsonFields,
+                Some(Route::Joint(_)) => Topic::JointRows,
                 Some(Route::Parent(_)) => Topic::Parts,
                 Some(Route::Child(link)) => match () {
                     () if FINANCIAL_TABLES.contains(table.noun().as_str()) => Topic::Financial,
@@ -158,6 +159,8 @@ impl<'a> Planner<'a> {
                 .any(|route| matches!(route, Route::Child(link) if is_financial(link.parent)))
         {
             return Some("a financial record".into());
+        } else if self.topic(table) == Topic::JointRows {
+            return Some("others may refer to it".into());
         } else if table.has_delete_trigger {
             return Some("a deletion fires a trigger".into());
         }
@@ -299,12 +302,24 @@ impl<'a> Planner<'a> {
                     None,
                 )),
                 Route::Address(column) => {
-                    selections.push((topic, select_by_address(table, column), None))
+                    let profile = self.evidence.sample.profile(table, column);
+                    let evidence = format!(
+                        "{} of {} sampled addresses are in the sample of {}",
+                        profile.count_subject_keys(),
+                        profile.count,
+                        self.evidence.subject.table.name
+                    );
+                    selections.push((
+                        topic,
+                        select_by_address(table, column),
+                        Some(evidence).filter(|_| profile.count > 0),
+                    ));
                 }
-                Route::Parent(link) => selections.push((
+                Route::Parent(link) | Route::Joint(link) => selections.push((
                     topic,
                     TableErasure {
                         referenced_by: link.join_to(link.child),
+                        ignore_other_references: topic == Topic::JointRows,
                         parent_key: link.key.map(|key| key.name.clone()),
                         ..empty_rule(table)
                     },

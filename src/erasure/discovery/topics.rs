@@ -12,6 +12,7 @@ pub enum Topic {
     DependentRows,
     Addresses,
     Parts,
+    JointRows,
     References,
     NewColumns,
     OtherSubjects,
@@ -41,9 +42,14 @@ impl Topic {
             Self::UndeclaredLink => {
                 "Do these columns lead to the data subject's own rows? No foreign key confirms it."
             }
-            Self::Polymorphic => "Does the type in `only` stand for the followed table?",
+            Self::Polymorphic => {
+                "Does the type in `only` stand for the followed table? Without a sample, its spelling is a guess."
+            }
             Self::JsonFields => {
                 "Do these JSON fields name the owner of their row? Each rule needs an index, which --check suggests."
+            }
+            Self::JointRows => {
+                "These rows can have several authors or recipients. Should they be anonymized with the last one?"
             }
             Self::Financial => {
                 "May these records be erased? If the law requires you to keep them, move them to `retain`."

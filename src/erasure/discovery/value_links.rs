@@ -13,8 +13,8 @@ use crate::secret_names::split_words;
 
 const MAX_CANDIDATES_PER_COLUMN: usize = 4;
 
-/// Returns the links to test, grouped by child and column, with the most likely parent first. Numbers get no new
-/// candidates, because every sequence contains them.
+/// Returns the links to test, grouped by child and column, with the most likely parent first. Equal numbers
+/// prove nothing, because every sequence contains them.
 pub fn list_candidates<'a>(
     schema: &'a Schema,
     subject: &'a Table,
@@ -64,12 +64,21 @@ pub fn list_candidates<'a>(
             for link in known.iter().filter(|link| link.column == column) {
                 match link.source {
                     LinkSource::Polymorphic(discriminator) => {
-                        candidates.extend(resolve_types(schema, link, discriminator, sample))
+                        candidates.extend(resolve_types(schema, link, discriminator, sample));
                     }
                     LinkSource::Name if link.key.is_none() && link.parent.oid != subject.oid => {}
                     _ => candidates.push(link.clone()),
                 }
             }
+            // A number such as `member_no` counts if the data subjects have a key of the same name.
+            let namesake = subject.column(&column.name).filter(|key| {
+                subject.is_alternate_number(key)
+                    && child.oid != subject.oid
+                    && child.id_column() != Some(column)
+                    && known.iter().all(|link| link.column != column)
+            });
+            candidates
+                .extend(namesake.map(|_| Link::new(child, column, subject, LinkSource::Values)));
             if !known.iter().all(is_open) || !is_distinctive(child, column) {
                 continue;
             }

@@ -262,6 +262,15 @@ fn format_rule(rule: &TableErasure) -> String {
             "jsonPath",
             rule.json_path.as_deref().map(quote).unwrap_or_default(),
         ),
+        (
+            "ignoreOtherReferences",
+            if rule.ignore_other_references {
+                "true"
+            } else {
+                ""
+            }
+            .to_owned(),
+        ),
         ("only", format_map(&rule.only)),
         ("clearColumns", format_list(&rule.clear_columns)),
         ("clearWith", format_map(&rule.clear_with)),

@@ -129,13 +129,22 @@ pub(super) fn add_exclusions(
                 .flat_map(RuleJoins::dependencies)
         };
         let mut exclusions = Exclusions::default();
+        let can_share = |table| {
+            !listed.rule.ignore_other_references
+                || listed
+                    .rule
+                    .referenced_by
+                    .values()
+                    .any(|name| graph.table_by_name(name) == Some(table))
+        };
         let mut references = Vec::from_iter(
             graph
                 .rules_of(listed.table)
-                .filter_map(|(_, rule)| undeclared_reference(graph, rule)),
+                .filter_map(|(_, rule)| undeclared_reference(graph, rule))
+                .filter(|(table, _)| can_share(*table)),
         );
         for key in graph.incoming(listed.table) {
-            if is_dependent(graph, key) {
+            if is_dependent(graph, key) || !can_share(key.child) {
                 continue;
             }
             let name = graph.table_name(key.child);
@@ -170,6 +179,15 @@ pub(super) fn add_exclusions(
                 && !graph.covers_key(listed.rule, key)
         });
         exclusions.null_keys = owners.map(|key| key.columns.to_vec()).collect();
+        let followed = graph
+            .own_rules_of(listed.table)
+            .filter(|(other, rule)| *other != index && rule.json_path.is_none())
+            .flat_map(|(_, rule)| rule.follow.keys());
+        exclusions.null_keys.extend(
+            followed
+                .filter(|column| !graph.is_foreign_key_column(listed.table, column))
+                .map(|column| vec![column.clone()]),
+        );
         if let Some(rule) = resolved.get_mut(index) {
             rule.exclusions = exclusions;
         }

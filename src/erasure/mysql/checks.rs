@@ -174,7 +174,11 @@ async fn check_regexp_support(
 fn check_index(rule: &ResolvedRule) -> Option<Finding> {
     let can_use_index =
         |column: &super::rules::IdentifierColumn| column.indexed && column.matcher.is_indexable();
-    if rule.columns.is_empty() || !rule.joins.is_empty() || rule.columns.iter().any(can_use_index) {
+    if rule.columns.is_empty()
+        || rule.json_path.is_some()
+        || !rule.joins.is_empty()
+        || rule.columns.iter().any(can_use_index)
+    {
         return None;
     }
     let columns: Vec<&str> = rule.columns.iter().map(|c| c.name.as_str()).collect();

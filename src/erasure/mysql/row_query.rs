@@ -216,6 +216,7 @@ pub struct RowQuery<'r> {
     match_expressions: Vec<String>,
     /// The indexes of the rules that contribute to `match_expressions`, in order.
     source_rules: Vec<usize>,
+    reads_json: bool,
     /// The `source_rules` whose rows are looked up by previously collected primary keys.
     collected: BTreeSet<usize>,
 }
@@ -255,6 +256,7 @@ fn build_queries<'r>(
             parameters: Vec::new(),
             match_expressions: Vec::new(),
             source_rules: Vec::new(),
+            reads_json: false,
             collected: BTreeSet::new(),
         };
         query.add_tree(&tree)?;
@@ -287,6 +289,7 @@ impl RowQuery<'_> {
             self.collected.insert(tree.rule);
             return Some(alias);
         }
+        self.reads_json |= rule.json_path.is_some();
         for key in &rule.exclusions.null_keys {
             // A foreign key refers to nothing as soon as one of its columns is NULL.
             let nulls: Vec<String> = key
@@ -298,8 +301,7 @@ impl RowQuery<'_> {
         if !rule.columns.is_empty() {
             self.add_candidates(
                 tree.rule,
-                &alias,
-                &Vec::from_iter(rule.columns.iter().map(|c| &c.name)),
+                rule.columns.iter().map(|c| rule.operand(&alias, &c.name)),
             )?;
         }
         for only in &rule.only {
@@ -308,38 +310,42 @@ impl RowQuery<'_> {
             self.parameters.extend(parameters);
         }
         for (join, branch) in rule.joins.iter().zip(&tree.branches) {
-            if let Some(columns) = self
-                .child_columns(join, branch)
-                .filter(|_| rule.json_path.is_none())
-            {
-                self.add_candidates(branch.rule, &alias, &columns)?;
+            if let Some(columns) = self.child_columns(join, branch) {
+                self.add_candidates(
+                    branch.rule,
+                    columns.iter().map(|name| rule.operand(&alias, name)),
+                )?;
                 continue;
             }
             let joined_alias = self.add_tree(branch)?;
             for (column, referenced) in &join.column_pairs {
-                let (column, referenced) = (quote_identifier(column), quote_identifier(referenced));
-                self.conditions.push(match &rule.json_path {
-                    Some(path) => format!(
-                        "{} = CAST(CONVERT({joined_alias}.{referenced} USING utf8mb4) AS BINARY)",
-                        crate::json_fields::mysql_sql(&format!("{alias}.{column}"), path)
-                    ),
-                    None => format!("{alias}.{column} = {joined_alias}.{referenced}"),
-                });
+                let mut key = format!("{joined_alias}.{}", quote_identifier(referenced));
+                // Applications without foreign keys write an empty text in place of NULL.
+                self.conditions
+                    .extend(rule.has_parent_key.then(|| format!("LENGTH({key}) > 0")));
+                if rule.json_path.is_some() {
+                    key = format!("CAST(CONVERT({key} USING utf8mb4) AS BINARY)");
+                }
+                self.conditions
+                    .push(format!("{} = {key}", rule.operand(&alias, column)));
             }
         }
         Some(alias)
     }
 
-    /// Compares the columns `names` of the table `alias` with the values for a rule's identifier
+    /// Compares `operands` with the values for a rule's identifier
     /// columns. Returns `None` if there are no values.
-    fn add_candidates(&mut self, rule: usize, alias: &str, names: &[&String]) -> Option<()> {
+    fn add_candidates(
+        &mut self,
+        rule: usize,
+        operands: impl Iterator<Item = String>,
+    ) -> Option<()> {
         let candidates = self.criteria.by_rule.get(rule)?;
         if candidates.subjects_by_values.is_empty() {
             return None;
         }
-        let columns = self.rules.get(rule)?.columns.iter().zip(names);
-        for ((column, name), values) in columns.zip(&candidates.values) {
-            let expression = format!("{alias}.{}", quote_identifier(name));
+        let columns = self.rules.get(rule)?.columns.iter().zip(operands);
+        for ((column, expression), values) in columns.zip(&candidates.values) {
             let (condition, parameters) = column.matcher.condition(&expression, values);
             self.conditions.push(condition);
             self.parameters.extend(parameters);
@@ -382,7 +388,7 @@ impl RowQuery<'_> {
             .iter()
             .filter(|index| !self.collected.contains(index));
         let mut sources = sources.filter_map(|index| self.rules.get(*index));
-        sources.all(|rule| rule.columns.iter().any(can_use_index))
+        !self.reads_json && sources.all(|rule| rule.columns.iter().any(can_use_index))
     }
 
     /// Returns the SQL that follows `SELECT`, which selects `extra_columns` and then the values

@@ -40,6 +40,7 @@ pub struct ResolvedRule {
     /// The joins, each of which must lead to a row of the data subject.
     pub joins: Vec<Join>,
     pub json_path: Option<String>,
+    pub has_parent_key: bool,
     /// The joined rows that the rule skips.
     pub exclusions: Exclusions,
     /// Whether the rows belong to other data subjects, so that the rule only removes a reference
@@ -50,6 +51,15 @@ pub struct ResolvedRule {
 }
 
 impl ResolvedRule {
+    /// Returns what the rule compares of one of its columns.
+    #[must_use]
+    pub fn operand(&self, alias: &str, column: &str) -> String {
+        let column = format!("{alias}.{}", quote_identifier(column));
+        self.json_path.as_ref().map_or(column.clone(), |path| {
+            crate::json_fields::mysql_sql(&column, path)
+        })
+    }
+
     fn set_joins(&mut self, joins: RuleJoins) {
         self.joins = joins.joins;
         self.exclusions = joins.exclusions;
@@ -340,7 +350,14 @@ fn resolve_rule(
     let mut columns = Vec::with_capacity(rule.columns.len());
     for (column, identifier) in &rule.columns {
         let info = require_column(name, table, column)?;
-        if !info.kind.can_hold_identifier() {
+        let kind = match rule.json_path {
+            Some(_) => ColumnType::Text {
+                charset: "utf8mb4".into(),
+                collation: "utf8mb4_bin".into(),
+            },
+            None => info.kind.clone(),
+        };
+        if !kind.can_hold_identifier() {
             return Err(refused_error(format!(
                 "{name}.{column} is of type {}, which cannot be compared with an identifier. The supported types are integer types, \
                  decimal, text types, uuid and binary(16)",
@@ -348,7 +365,7 @@ fn resolve_rule(
             )));
         }
         let comparison = rule.compare.iter().find(|c| c.column == *column);
-        let matcher = ColumnMatcher::new(info.kind.clone(), comparison);
+        let matcher = ColumnMatcher::new(kind, comparison);
         columns.push(IdentifierColumn {
             name: column.clone(),
             identifier: identifier.clone(),
@@ -377,6 +394,7 @@ fn resolve_rule(
         .map(|c| resolve_cleared_column(rule, table, c));
     Ok(ResolvedRule {
         json_path: rule.json_path.clone(),
+        has_parent_key: rule.parent_key.is_some(),
         name: name.clone(),
         quoted_table: format!(
             "{}.{}",

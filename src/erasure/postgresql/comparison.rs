@@ -5,7 +5,7 @@
 //! with the column itself or with an expression on it. Every such expression can be indexed.
 
 use super::column_types::MatchableType;
-use super::statements::quote_ident;
+
 use crate::identifier_formats::search_spellings;
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
 
@@ -97,10 +97,9 @@ impl ColumnComparison {
         format!("{normalized} OPERATOR(pg_catalog.=) {value}")
     }
 
-    /// Returns the column or expression to use in `CREATE INDEX`.
+    /// Returns the column or expression to use in `CREATE INDEX`. `name` is already quoted.
     #[must_use]
-    pub fn index_key(&self, column: &str) -> String {
-        let name = quote_ident(column);
+    pub fn index_key(&self, name: String) -> String {
         // `citext` overloads these functions, and the overloads would not match the `text`
         // expression in the condition.
         let text = match self.column_type {
@@ -207,7 +206,9 @@ mod tests {
 
     #[test]
     fn index_key_is_the_compared_expression() {
-        let key = |column_type, mode| comparison_for(column_type, mode).index_key("No");
+        let key = |column_type, mode| {
+            comparison_for(column_type, mode).index_key(super::super::statements::quote_ident("No"))
+        };
         assert_eq!(key(MatchableType::Text, ComparisonMode::Text), "\"No\"");
         assert_eq!(
             key(MatchableType::Text, ComparisonMode::AnyCase),

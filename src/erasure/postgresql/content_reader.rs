@@ -22,11 +22,12 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 const APPLICATION_NAME: &str = "domicile-content-scan";
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Selects the pages of the table `$1` or of its largest partition, a value that changes with a rewrite,
+/// Selects the pages of the table `$1` with the OID `$2`, or of its largest partition, a value that changes with a rewrite,
 /// whether the table is partitioned, why it cannot be read, and whether another client is active.
 const TABLE_STATE_SQL: &str = "SELECT max(pg_relation_size(c.oid)) / current_setting('block_size')::int8, \
        concat(sum(c.relfilenode::int8)), bool_or(c.relkind = 'p'), \
-       CASE WHEN bool_or(c.relkind = 'f') THEN 'a partition is on another server' \
+       CASE WHEN $1::regclass::oid <> $2 THEN 'the table was replaced, or the scan''s URL leads to another database' \
+       WHEN bool_or(c.relkind = 'f') THEN 'a partition is on another server' \
          WHEN current_setting('server_version_num')::int < 140000 THEN 'the content scan requires PostgreSQL 14 or later' \
          WHEN pg_is_in_recovery() AND bool_or(c.relpersistence = 'u') THEN 'a standby has no unlogged tables' \
          WHEN NOT has_table_privilege($1::regclass, 'SELECT') THEN 'the scan''s role lacks SELECT on it' \
@@ -110,7 +111,10 @@ impl PageReader {
         let state = async {
             client.batch_execute(&self.begin_sql).await?;
             let row = client
-                .query_typed_one(TABLE_STATE_SQL, &[(&table, Type::TEXT)])
+                .query_typed_one(
+                    TABLE_STATE_SQL,
+                    &[(&table, Type::TEXT), (&range.table.oid, Type::OID)],
+                )
                 .await?;
             Ok((
                 row.try_get(0)?,

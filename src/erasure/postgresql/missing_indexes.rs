@@ -86,7 +86,7 @@ fn table_size_sql(rule: &ResolvedRule) -> String {
 fn explain_sql(rule: &ResolvedRule, rules: &[ResolvedRule]) -> String {
     let columns = rule.columns.iter().map(|column| {
         let value = format!("(SELECT (NULL{})[1])", column.comparison.array_cast());
-        let name = format!("t.{}", quote_ident(&column.name));
+        let name = rule.operand(format!("t.{}", quote_ident(&column.name)));
         column.comparison.condition(&name, &value)
     });
     let join_conditions = rule.joins.iter().flat_map(|join| {
@@ -111,10 +111,13 @@ fn explain_sql(rule: &ResolvedRule, rules: &[ResolvedRule]) -> String {
 /// Returns the `CREATE INDEX` statement to recommend. Uses `CONCURRENTLY` where possible, so that
 /// writes are not blocked.
 fn create_index_sql(rule: &ResolvedRule, partitioned: bool) -> String {
-    let columns = rule.columns.iter().map(|c| c.comparison.index_key(&c.name));
+    let columns = rule
+        .columns
+        .iter()
+        .map(|c| c.comparison.index_key(rule.operand(quote_ident(&c.name))));
     let pairs = rule.joins.iter().flat_map(|f| &f.column_pairs);
     let keys: Vec<String> = columns
-        .chain(pairs.map(|l| rule.join_operand(quote_ident(&l.column))))
+        .chain(pairs.map(|l| rule.operand(quote_ident(&l.column))))
         .collect();
     let concurrently = if partitioned { "" } else { " CONCURRENTLY" };
     format!(

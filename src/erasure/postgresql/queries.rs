@@ -220,7 +220,7 @@ impl<'r> StatementBuilder<'r> {
             from.push(unnest_subjects_sql(*first_param, columns));
             position = Some("s.n".into());
             for (i, column) in rule.columns.iter().enumerate() {
-                let name = format!("t.{}", quote_ident(&column.name));
+                let name = rule.operand(format!("t.{}", quote_ident(&column.name)));
                 row_conditions.push(column.comparison.condition(&name, &format!("s.c{i}")));
             }
         }

@@ -12,8 +12,9 @@
 use tokio_postgres::types::Type;
 
 use super::catalog::{self, Catalog, KeyConstraint, split_tables};
-use super::connection::Parameter;
+use super::connection::{Parameter, TargetConnection};
 use super::error::ConnectorError;
+use super::statements::quote_ident;
 use super::{PostgreSqlConnector, table_joins};
 use crate::joins;
 use domicile_api::rights_targets::TableErasure;
@@ -29,6 +30,39 @@ pub struct ReplayableRules {
 }
 
 impl PostgreSqlConnector {
+    /// Lets a `parentKey` count as unique if its values are, because a backup can be older than its index.
+    pub(super) async fn mark_distinct_parent_keys(
+        &self,
+        connection: &TargetConnection,
+        rules: &[TableErasure],
+        catalog: &mut Catalog,
+    ) -> Result<(), ConnectorError> {
+        for (table, key) in rules.iter().filter_map(TableErasure::parent_column) {
+            let (name, quoted) = (catalog::split_table_name(table), quote_ident(key));
+            let index = rules
+                .iter()
+                .position(|rule| catalog::split_table_name(&rule.table) == name);
+            if let Some(column) = index
+                .and_then(|index| catalog.tables.get_mut(&index)?.columns.get_mut(key))
+                .filter(|column| !column.unique)
+            {
+                let sql = format!(
+                    "SELECT FROM {}.{} WHERE {quoted} IS NOT NULL GROUP BY {quoted} HAVING pg_catalog.count(*) OPERATOR(pg_catalog.>) 1 LIMIT 1",
+                    quote_ident(&name.0),
+                    quote_ident(&name.1)
+                );
+                column.unique = self
+                    .await_query(
+                        connection.session.client.query(&sql, &[]),
+                        "check a parentKey",
+                    )
+                    .await?
+                    .is_empty();
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the rules that are safe to replay: all except those that contradict the database's
     /// keys, and those that depend on such a rule.
     ///

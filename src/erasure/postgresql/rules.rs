@@ -45,7 +45,9 @@ pub struct ResolvedRule {
     pub filters: Vec<ColumnFilter>,
     /// A row matches only if every join leads to a row of the data subject.
     pub joins: Vec<TableJoin>,
-    /// The type of the followed column and the `jsonPath` in it.
+    /// Whether a join ignores empty keys, which applications without foreign keys write in place of NULL.
+    pub skips_empty_keys: bool,
+    /// The type of the compared column, and the `jsonPath` in it.
     pub json_field: Option<(String, String)>,
     /// The columns of foreign keys that must be NULL.
     pub null_keys: Vec<Vec<String>>,
@@ -59,9 +61,9 @@ pub struct ResolvedRule {
 }
 
 impl ResolvedRule {
-    /// Returns what a join compares of a column, such as `t."payload"`.
+    /// Returns what the rule compares of a column, such as `t."payload"`.
     #[must_use]
-    pub fn join_operand(&self, column: String) -> String {
+    pub fn operand(&self, column: String) -> String {
         self.json_field
             .as_ref()
             .and_then(|(type_name, path)| json_fields::postgresql_sql(&column, type_name, path))
@@ -76,9 +78,14 @@ impl ResolvedRule {
         } else {
             ""
         };
+        let filter = if self.skips_empty_keys {
+            format!(" AND {key}::pg_catalog.text OPERATOR(pg_catalog.<>) ''")
+        } else {
+            String::new()
+        };
         format!(
-            "{} {} {key}{cast}",
-            self.join_operand(format!("t.{}", quote_ident(&pair.column))),
+            "{} {} {key}{cast}{filter}",
+            self.operand(format!("t.{}", quote_ident(&pair.column))),
             pair.operator
         )
     }
@@ -205,16 +212,21 @@ fn add_joins(
         for pair in pairs.filter(|pair| spec.follow.contains_key(&pair.column)) {
             // Without a foreign key, only the column's type shows which operator applies.
             let column = readable_column(&spec.table, table, &pair.column)?;
-            if let Some(path) = &spec.json_path {
-                if column.type_schema != "pg_catalog"
-                    || json_fields::postgresql_sql("", &column.type_name, path).is_none()
-                {
-                    return Err(refused_error(format!(
-                        "{}.{} is of type {}, which holds no JSON: remove jsonPath",
-                        spec.table, pair.column, column.type_name
-                    )));
-                }
-                rule.json_field = Some((column.type_name.clone(), path.clone()));
+            let parent = spec.parent_column().and_then(|(table, key)| {
+                catalog
+                    .tables
+                    .get(&graph.rules_of(graph.table_by_name(table)?).next()?.0)?
+                    .columns
+                    .get(key)
+            });
+            if parent.is_some_and(|key| {
+                column.collation.is_some() && column.collation != key.collation
+                    || column.type_name == "citext" && key.type_name != "citext"
+            }) {
+                return Err(refused_error(format!(
+                    "{}.{} has another collation than its parentKey, so the rule could match rows of other data subjects: give both the same type and collation",
+                    spec.table, pair.column
+                )));
             }
             if let Some(column_type) =
                 MatchableType::from_type_name(&column.type_schema, &column.type_name)
@@ -378,10 +390,11 @@ fn resolve_rule(rule: &TableErasure, table: &CatalogTable) -> Result<ResolvedRul
     check_table(rule, table)?;
     let name = &rule.table;
     let (schema, table_name) = split_table_name(name);
+    let json_field = resolve_json_field(rule, table)?;
     let mut columns = Vec::with_capacity(rule.columns.len());
     for (column, identifier) in &rule.columns {
         let definition = readable_column(name, table, column)?;
-        let column_type = MatchableType::from_type_name(&definition.type_schema, &definition.type_name).ok_or_else(|| {
+        let column_type = MatchableType::from_type_name(&definition.type_schema, &definition.type_name).or(json_field.as_ref().map(|_| MatchableType::Text)).ok_or_else(|| {
             refused_error(format!(
                 "{name}.{column} is of type {}, which cannot be compared with an identifier. The supported types are smallint, integer, \
                  bigint, numeric, uuid, text, varchar, char and citext",
@@ -424,6 +437,8 @@ fn resolve_rule(rule: &TableErasure, table: &CatalogTable) -> Result<ResolvedRul
         schema,
         table: table_name,
         oid: table.oid,
+        json_field,
+        skips_empty_keys: rule.parent_key.is_some(),
         primary_key: table.primary_key.clone(),
         is_materialized_view: table.relkind == "m",
         columns,
@@ -431,6 +446,28 @@ fn resolve_rule(rule: &TableErasure, table: &CatalogTable) -> Result<ResolvedRul
         cleared_columns: cleared_columns?,
         ..ResolvedRule::default()
     })
+}
+
+fn resolve_json_field(
+    rule: &TableErasure,
+    table: &CatalogTable,
+) -> Result<Option<(String, String)>, TargetError> {
+    let (Some(path), Some(name)) = (
+        &rule.json_path,
+        rule.columns.keys().chain(rule.follow.keys()).next(),
+    ) else {
+        return Ok(None);
+    };
+    let column = readable_column(&rule.table, table, name)?;
+    if column.type_schema != "pg_catalog"
+        || json_fields::postgresql_sql("", &column.type_name, path).is_none()
+    {
+        return Err(refused_error(format!(
+            "{}.{name} is of type {}, which holds no JSON: remove jsonPath",
+            rule.table, column.type_name
+        )));
+    }
+    Ok(Some((column.type_name.clone(), path.clone())))
 }
 
 /// Builds the `only` filter for a column. Returns `None` if the value is not valid for the column's

@@ -78,6 +78,8 @@ pub static PART_TABLES: Terms = terms!("comment content text profile signature")
 /// Final words of the columns that name an entry of a catalog.
 static LABELS: Terms =
     terms!("name code slug label title key version id app model locale language");
+/// Words in the name of a table that lists the people whom a row belongs to.
+pub static JOINT_OWNERS: Terms = terms!("author speaker owner holder applicant recipient to");
 static FILE_TABLES: Terms = terms!("file image photo picture avatar blob attachment upload");
 /// Tables that tend to hold serialized data about users.
 static ACTIVITY_TABLES: Terms = terms!("session audit log history job queue outbox inbox token ip");

@@ -172,7 +172,8 @@ impl RecordedKeys {
             if !table.is_lookup && !rules.contains(&by_key) {
                 rules.push(by_key);
             }
-            let Some(by_address) = fit(&table.by_address).filter(|rule| rule.only.is_empty())
+            let Some(by_address) = fit(&table.by_address)
+                .filter(|rule| rule.only.is_empty() && rule.json_path.is_none())
             else {
                 continue;
             };

@@ -104,7 +104,7 @@ pub fn prune_rules(mut rules: Vec<TableErasure>, tables: &RestoredTables) -> Vec
             .iter_mut()
             .filter(|rule| rule.joined_tables().next().is_none())
         {
-            (rule.parent_key, rule.json_path) = (None, None);
+            rule.parent_key = None;
         }
         let previous_count = rules.len();
         rules.retain(|rule| {
@@ -264,6 +264,7 @@ pub fn find_rename_candidates(
                     rule: (!rule.columns.is_empty()).then(|| TableErasure {
                         table: candidate_name.clone(),
                         columns: rule.columns.clone(),
+                        json_path: rule.json_path.clone(),
                         only: rule.only.clone(),
                         compare: rule.compare.clone(),
                         ..TableErasure::default()

@@ -288,6 +288,9 @@ BEGIN
     END IF;
     IF ledger.record_system_identity(target_name, source_name, current_identity) THEN
         UPDATE ledger.target t SET system_changed_at = clock_timestamp() WHERE t.name = target_name;
+        -- A scan of the former database verifies nothing in this one.
+        UPDATE ledger.content_scan s SET requested = true, result = NULL, finished_at = NULL, checkpoint = NULL, lease = NULL, lease_until = NULL
+        WHERE s.target = target_name AND s.started_at IS NOT NULL;
         PERFORM ledger.revoke_target_decisions(target_name);
         UPDATE ledger.step s SET row_keys = NULL FROM ledger.queue q WHERE q.id = s.queue AND q.target = target_name AND s.row_keys IS NOT NULL;
     END IF;

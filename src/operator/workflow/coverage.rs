@@ -216,8 +216,17 @@ pub fn erasures_verified_condition(observed: &ObservedState) -> Option<Condition
             scan.target, scan.finished_at?
         ))
     });
+    let dismissed = match scans
+        .iter()
+        .flat_map(|scan| &scan.findings)
+        .filter(|f| f.dismissed_by.is_some())
+        .count()
+    {
+        0 => String::new(),
+        count => format!("apart from dismissed findings ({count}), "),
+    };
     let message = format!(
-        "the content scan found no erased data subject in {}",
+        "{dismissed}the content scan found no erased data subject in {}",
         format_list(times.collect())?
     );
     Some(ConditionDraft::new(

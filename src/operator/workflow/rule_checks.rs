@@ -111,10 +111,20 @@ pub(super) fn check_sql_rules(spec: &RightsWorkflowSpec, target: &Target) -> Vec
                 ))
             }
             None if rule.json_path.is_some()
-                && (rule.follow.len(), rule.referenced_by.len()) != (1, 0) =>
+                && (
+                    rule.columns.len() + rule.follow.len(),
+                    rule.referenced_by.len(),
+                ) != (1, 0) =>
             {
                 Err(anyhow::anyhow!(
-                    "jsonPath applies to exactly one column in follow: follow the table that has the field's value"
+                    "jsonPath applies to exactly one column in where or follow: remove the others"
+                ))
+            }
+            None if rule.ignore_other_references
+                && (rule.referenced_by.is_empty() || rule.clear_columns.is_empty()) =>
+            {
+                Err(anyhow::anyhow!(
+                    "ignoreOtherReferences needs referencedBy and clearColumns: set both, or remove it"
                 ))
             }
             None => check_declared(spec, rule.columns.values()),

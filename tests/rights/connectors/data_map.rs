@@ -200,19 +200,14 @@ async fn large_schemas_are_checked_exported_and_erased() {
             fixture.execute(&chunk.join(";")).await;
         }
         let rules = json!({"erase": rules, "dataMap": []}).to_string();
-        let at = std::time::Instant::now();
         assert_eq!(fixture.findings(&rules).await, "");
-        eprintln!("TIME check {:?}", at.elapsed());
         let (connector, subjects) = (
             fixture.connector(&fixture.target(&rules).0),
             [identifiers(&[("userId", "1")])],
         );
         assert!(export_ok(&*connector, &subjects[0]).await.1.len() >= 1024);
-        eprintln!("TIME export {:?}", at.elapsed());
         let evidence = erase_ok(&*connector, &subjects).await;
-        eprintln!("TIME erase {:?}", at.elapsed());
         assert_absent(&*connector, &subjects, &evidence).await;
-        eprintln!("TIME probe {:?}", at.elapsed());
         assert_eq!(
             fixture
                 .query_value("SELECT concat(count(*), min(note), count(editor)) FROM t1021")
@@ -220,4 +215,13 @@ async fn large_schemas_are_checked_exported_and_erased() {
             "1b0"
         );
     }
+}
+
+#[tokio::test]
+async fn none_for_a_table_hides_no_personal_column_or_link_that_a_migration_adds() {
+    let fixture = SqlFixture::postgresql(&format!("{SHOP}; ALTER TABLE versions ADD phone text, ADD cart_id int, ADD size int; ALTER TABLE users ADD nhs bigint UNIQUE")).await;
+    assert_eq!(
+        fixture.findings(&format!("{SHOP_RULES}{SHOP_MAP}")).await,
+        "lookup_*=NobodyInIt users.linkedin=KeptKnowingly users.nhs versions.cart_id! versions.phone zz9=PossibleData"
+    );
 }

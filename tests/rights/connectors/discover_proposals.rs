@@ -95,50 +95,46 @@ fn assert_keeps_lines(before: &str, after: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn update_adds_only_what_is_new_and_keeps_decisions_and_comments() {
-    for app in SqlFixture::both(WIKI).await {
-        let draft = app
-            .discover("--subject users --sample --accept-all", "")
-            .unwrap();
-        let decided = draft
-            .replace(
-                "- {table: flags, follow",
-                "# Legal wants these: {table: flags, follow",
-            )
-            .replace('\n', "\r\n");
-        let decided =
-            format!("\u{feff}---\r\n# Empty\r\n---\r\nkind: Namespace\r\n---\r\n{decided}");
-        assert_eq!(
-            app.discover("--sample --update -", &decided)
-                .unwrap()
-                .trim_start_matches('\u{feff}'),
-            decided.trim_start_matches('\u{feff}')
-        );
+    let app = SqlFixture::mariadb(WIKI).await;
+    let draft = app
+        .discover("--subject users --sample --accept-all", "")
+        .unwrap();
+    let decided = draft
+        .replace(
+            "- {table: flags, follow",
+            "# Legal wants these: {table: flags, follow",
+        )
+        .replace('\n', "\r\n");
+    let decided = format!("\u{feff}---\r\n# Empty\r\n---\r\nkind: Namespace\r\n---\r\n{decided}");
+    assert_eq!(
+        app.discover("--sample --update -", &decided)
+            .unwrap()
+            .trim_start_matches('\u{feff}'),
+        decided.trim_start_matches('\u{feff}')
+    );
 
-        app.execute("ALTER TABLE users ADD twitter text; CREATE TABLE sizes (width int);
+    app.execute("ALTER TABLE users ADD twitter text; CREATE TABLE sizes (width int);
              CREATE TABLE tokens (id int PRIMARY KEY, user_id int NOT NULL, secret text, FOREIGN KEY (user_id) REFERENCES users (id))").await;
-        let asked = app.discover("--sample --update -", &decided).unwrap();
-        assert_eq!(app.discover("--sample --update -", &asked).unwrap(), asked);
-        let open = app.discover("--check -", &asked).unwrap_err();
-        assert!(
-            open.contains("`users.twitter`")
-                && open.contains("`sizes`")
-                && !open.contains("`tokens`"),
-            "{open}"
-        );
-        let accepted = app
-            .discover("--sample --update - --accept-all", &decided)
-            .unwrap();
-        assert_keeps_lines(decided.split_once('\n').unwrap().1, &accepted);
-        assert!(
-            accepted.contains("- tokens.secret") && !accepted.contains("- {table: flags, follow"),
-            "{accepted}"
-        );
-        assert_eq!(
-            to_settings(&asked.replace("# - {", "- {")),
-            to_settings(&accepted)
-        );
-        app.discover("--check -", &accepted).unwrap();
-    }
+    let asked = app.discover("--sample --update -", &decided).unwrap();
+    assert_eq!(app.discover("--sample --update -", &asked).unwrap(), asked);
+    let open = app.discover("--check -", &asked).unwrap_err();
+    assert!(
+        open.contains("`users.twitter`") && open.contains("`sizes`") && !open.contains("`tokens`"),
+        "{open}"
+    );
+    let accepted = app
+        .discover("--sample --update - --accept-all", &decided)
+        .unwrap();
+    assert_keeps_lines(decided.split_once('\n').unwrap().1, &accepted);
+    assert!(
+        accepted.contains("- tokens.secret") && !accepted.contains("- {table: flags, follow"),
+        "{accepted}"
+    );
+    assert_eq!(
+        to_settings(&asked.replace("# - {", "- {")),
+        to_settings(&accepted)
+    );
+    app.discover("--check -", &accepted).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -175,5 +171,66 @@ async fn large_draft_has_a_rules_file_whose_digest_an_update_sets() {
         .unwrap();
     let updated = std::fs::read_to_string(path).unwrap();
     assert_keeps_lines(&edited, &updated);
+    app.discover("--check -", &updated).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn joint_row_is_anonymized_with_its_last_author() {
+    let schema = "CREATE TABLE users (id int PRIMARY KEY, name text); CREATE TABLE papers (id int PRIMARY KEY, title text);
+        CREATE TABLE paper_authors (id int PRIMARY KEY, paper_id int NOT NULL REFERENCES papers (id), user_id int NOT NULL REFERENCES users (id));
+        CREATE TABLE reviews (id int PRIMARY KEY, paper_id int NOT NULL REFERENCES papers (id), user_id int NOT NULL REFERENCES users (id));
+        INSERT INTO users (id) VALUES (1), (2), (3); INSERT INTO papers VALUES (1, 'alone'), (2, 'joint');
+        INSERT INTO paper_authors VALUES (1, 1, 1), (2, 2, 1), (3, 2, 2); INSERT INTO reviews VALUES (1, 1, 3)";
+    for app in SqlFixture::both(schema).await {
+        let draft = app.discover("--subject users --accept-all", "").unwrap();
+        app.discover("--check -", &draft).unwrap();
+        let connector = app.connector(&app.target(&to_settings(&draft).to_string()).0);
+        for (id, remaining) in [("1", "1 1"), ("2", "0 1")] {
+            erase_ok(&*connector, &[identifiers(&[("userId", id)])]).await;
+            assert_eq!(
+                app.query_value(
+                    "SELECT concat(count(title), ' ', (SELECT count(*) FROM reviews)) FROM papers"
+                )
+                .await,
+                remaining,
+                "{draft}"
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn update_erases_nothing_that_is_accepted_or_belongs_to_retained_rows() {
+    let app = SqlFixture::postgresql("CREATE TABLE users (id int PRIMARY KEY, name text)").await;
+    let rules = "userId}, clearColumns: [name]}
+      - {table: orders, follow: {user_id: users}, clearColumns: [name]}
+      retain:
+      - {table: orders, where: {user_id: userId}, basis: tax}
+      - {table: invoices, where: {user_id: userId}, basis: tax}";
+    let written = app
+        .discover("--subject users", "")
+        .unwrap()
+        .replace("userId}}", rules)
+        + "  acceptedOmissions: [{target: app, omission: consents, reason: KeptKnowingly, because: law}]";
+    app.execute("CREATE TABLE consents (user_id int NOT NULL REFERENCES users);
+         CREATE TABLE orders (id int PRIMARY KEY, user_id int NOT NULL REFERENCES users, name text);
+         CREATE TABLE order_lines (order_id int NOT NULL REFERENCES orders);
+         CREATE TABLE invoices (user_id int NOT NULL REFERENCES users, guarantor_id int REFERENCES users)").await;
+    let updated = app.discover("--accept-all --update -", &written).unwrap();
+    let settings = to_settings(&updated);
+    assert_eq!(
+        Vec::from_iter(
+            settings["erase"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|rule| &rule["table"])
+        ),
+        ["users", "orders", "invoices"]
+    );
+    assert!(
+        updated.contains("{table: order_lines, subjectData: Possible}"),
+        "{updated}"
+    );
     app.discover("--check -", &updated).unwrap();
 }

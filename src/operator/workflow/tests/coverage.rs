@@ -317,7 +317,7 @@ fn emits_warning_event_only_when_reason_first_appears() {
 fn erasures_are_verified_only_by_a_complete_scan_without_open_findings() {
     let mut cluster = settled_cluster();
     cluster.update_workflow(|w| {
-        w.spec.targets[0].postgresql.as_mut().unwrap().content_scan = Some(Default::default())
+        w.spec.targets[0].postgresql.as_mut().unwrap().content_scan = Some(Default::default());
     });
     let finding = json!({"kind": "erased-subjects", "table": "log", "column": "line", "rows": 2, "requests": [], "fingerprint": 1});
     for (last, findings, status, message) in [

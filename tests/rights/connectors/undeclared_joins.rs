@@ -1,0 +1,66 @@
+//! Tests `parentKey` and `jsonPath` on PostgreSQL and MariaDB.
+
+use super::sql_fixture::SqlFixture;
+use super::suite::{assert_absent, erase_ok, identifiers};
+
+/// Erases user 1, and asserts that each table keeps exactly its rows with an ID of 100 or more, of which it has one.
+async fn assert_erases(app: &SqlFixture, rules: &str, tables: &[&str]) {
+    let connector = app.connector(
+        &app.target(&format!(
+            "erase: [{{table: users, where: {{id: userId}}}}, {rules}]"
+        ))
+        .0,
+    );
+    let subjects = [identifiers(&[
+        ("userId", "1"),
+        ("email", "eVa@example.com"),
+    ])];
+    assert_absent(
+        &*connector,
+        &subjects,
+        &erase_ok(&*connector, &subjects).await,
+    )
+    .await;
+    for table in tables {
+        assert_eq!(
+            app.query_value(&format!("SELECT sum(id) FROM {table}"))
+                .await,
+            "100",
+            "{table}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn json_fields_lead_to_rows_whose_account_is_gone() {
+    let schema = r#"CREATE TABLE users (id int PRIMARY KEY); CREATE TABLE event (id int PRIMARY KEY, payload json);
+        INSERT INTO event VALUES (1, '{"user": 1}'), (2, '{"to": "Eva@Example.com"}'), (100, '{"user": "1x", "re": {"to": "eva@example.com"}}')"#;
+    let rules = "{table: event, follow: {payload: users}, jsonPath: user},
+        {table: event, where: {payload: email}, jsonPath: to, compare: [{column: payload, like: AnyCase}]}";
+    let apps = SqlFixture::both(schema).await;
+    apps[0].execute(r#"INSERT INTO event VALUES (3, '{"text": "\u0000 \ud83d \ude00 \ud83d\ude00 \\u0000", "user": 1}')"#).await;
+    for app in &apps {
+        assert_erases(app, rules, &["event"]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn parent_key_spares_empty_references_and_rows_with_another_owner() {
+    let schema = "CREATE TABLE users (id int PRIMARY KEY, name varchar(9) UNIQUE, home int, shop int); CREATE TABLE edit (id int PRIMARY KEY, who varchar(9));
+        CREATE TABLE address (id int PRIMARY KEY, owner int);
+        INSERT INTO users VALUES (1, '', 1, 100); INSERT INTO edit VALUES (100, ''); INSERT INTO address VALUES (1, NULL), (2, 1), (100, 2)";
+    let rules = "{table: edit, follow: {who: users}, parentKey: name}, {table: address, follow: {owner: users}},
+        {table: address, referencedBy: {home: users}, parentKey: id}, {table: address, referencedBy: {shop: users}, parentKey: id}";
+    for app in SqlFixture::both(schema).await {
+        assert_erases(&app, rules, &["edit", "address"]).await;
+        let findings = app
+            .findings(
+                "erase: [{table: users, where: {id: userId}}, {table: edit, follow: {who: users}}]",
+            )
+            .await;
+        assert!(
+            findings.contains("edit.who is of type varchar"),
+            "{findings}"
+        );
+    }
+}
