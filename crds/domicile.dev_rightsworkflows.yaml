@@ -2540,9 +2540,15 @@ spec:
                                 maxProperties: 4
                                 minProperties: 1
                                 type: object
+                              ignoreOtherReferences:
+                                description: >-
+                                  Whether a row counts as shared only while another data subject refers to it
+                                  from the table in `referencedBy`. For example, a paper is anonymized with its last
+                                  author, although reviews refer to it. Requires `clearColumns`.
+                                type: boolean
                               jsonPath:
                                 description: >-
-                                  Field that holds the reference, if the column in `follow` holds JSON. Dots
+                                  Field to compare, if the only column in `where` or `follow` holds JSON. Dots
                                   separate nested fields, as in `customer.id`.
                                 maxLength: 200
                                 minLength: 1
@@ -3630,9 +3636,15 @@ spec:
                                 maxProperties: 4
                                 minProperties: 1
                                 type: object
+                              ignoreOtherReferences:
+                                description: >-
+                                  Whether a row counts as shared only while another data subject refers to it
+                                  from the table in `referencedBy`. For example, a paper is anonymized with its last
+                                  author, although reviews refer to it. Requires `clearColumns`.
+                                type: boolean
                               jsonPath:
                                 description: >-
-                                  Field that holds the reference, if the column in `follow` holds JSON. Dots
+                                  Field to compare, if the only column in `where` or `follow` holds JSON. Dots
                                   separate nested fields, as in `customer.id`.
                                 maxLength: 200
                                 minLength: 1

@@ -54,7 +54,10 @@ pub fn discriminator_column<'c>(
             GENERIC_ENTITIES.contains(&entity) && GENERIC_DISCRIMINATORS.contains(&other.as_str());
         is_generic || after_entity.is_some_and(|suffix| DISCRIMINATOR_SUFFIXES.contains(&suffix))
     };
-    table_columns.into_iter().find(is_discriminator)
+    table_columns
+        .into_iter()
+        .filter(is_discriminator)
+        .min_by_key(|other| !normalize_name(other).starts_with(entity))
 }
 
 /// Returns the finding for a rule that matches a polymorphic column without filtering on its

@@ -31,7 +31,11 @@ pub fn to_proposal(
 ) -> Proposal<DataMapEntry> {
     let is_possible = matches!(
         topic,
-        Topic::Mentions | Topic::KeptContent | Topic::RelatedTables | Topic::UnlinkedTables
+        Topic::Mentions
+            | Topic::OtherRoles
+            | Topic::KeptContent
+            | Topic::RelatedTables
+            | Topic::UnlinkedTables
     );
     let subject_data = if is_possible {
         SubjectData::Possible
@@ -191,6 +195,11 @@ impl EntryPlanner<'_> {
             && sample.profile(table, column).mentions_others(owner)
         {
             return Some(Topic::Mentions);
+        } else if self.reach.is_covered(table.oid)
+            && self.ownership.is_contested(table)
+            && self.has_content(table, column)
+        {
+            return Some(Topic::OtherRoles);
         }
         let topics = gaps
             .iter()

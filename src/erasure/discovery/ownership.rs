@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Evidence;
 use super::column_profile::MIN_VALUES;
 use crate::guessed_omissions::is_attachment;
+use crate::rule_graph::OnDelete;
 use crate::schema::links::{Link, LinkSource};
 use crate::schema::vocabulary::{
     ACCOUNT_TABLES, AUTHORED_TABLES, FINANCIAL_TABLES, JOINT_OWNERS, ORIGIN_ROLES, PART_TABLES,
-    PEOPLE_TABLES, PRIVATE_TABLES, SHARED_TABLES, is_role,
+    PEOPLE_TABLES, PRIVATE_TABLES, SHARED_TABLES, WORK_TABLES, is_role,
 };
 use crate::schema::{Column, Table, TableKind, is_valid_name};
 
@@ -96,6 +97,23 @@ impl<'a> Ownership<'a> {
         self.routes.get(&table.oid).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns whether the data subject may have a part in rows of the table that the routes do not reach: its rows, or
+    /// those that contain them, refer to a second account.
+    pub fn is_contested(&self, table: &Table) -> bool {
+        let [Route::Child(own), ..] = self.routes(table) else {
+            return false;
+        };
+        let is_second = |link: &Link<'_>| {
+            self.accounts.contains(&link.parent.oid)
+                && link.column != own.column
+                && (link.source != LinkSource::Values || link.key == link.parent.id_column())
+        };
+        !self.accounts.contains(&table.oid)
+            && (self.links_from(table).any(is_second)
+                || own.filter.is_some()
+                || self.is_contested(own.parent))
+    }
+
     fn is_owned(&self, table: &Table) -> bool {
         self.routes.contains_key(&table.oid)
     }
@@ -143,7 +161,15 @@ impl<'a> Ownership<'a> {
     /// Returns how likely a link to an account names the owner of its row, the most likely as 0.
     fn rank_owner(&self, link: &Link<'_>) -> Option<u8> {
         let (role, words) = (link.role(), link.column.referent().0);
-        let is_authored = AUTHORED_TABLES.contains(link.child.noun().as_str());
+        let is_work = WORK_TABLES.contains(link.child.noun().as_str())
+            || self
+                .links_from(link.child)
+                .any(|other| other.role().starts_with("assign"));
+        let is_authored = is_work || AUTHORED_TABLES.contains(link.child.noun().as_str());
+        let is_only_person = link.is_declared()
+            && self
+                .links_from(link.child)
+                .all(|other| other.is_same(link) || !other.parent.holds_people());
         let names_account = words
             .iter()
             .any(|word| *word == link.parent.noun() || PEOPLE_TABLES.contains(word.as_str()));
@@ -161,6 +187,7 @@ impl<'a> Ownership<'a> {
             }
             () if link.filter.is_some() => Some(5),
             () if link.names_parent() || role == self.evidence.subject.table.noun() => Some(0),
+            () if is_work && role == "owner" => None,
             () if link.names_owner() => Some(1),
             () if ORIGIN_ROLES.contains(role.as_str())
                 || role == "recipient" && link.is_mandatory() =>
@@ -170,7 +197,11 @@ impl<'a> Ownership<'a> {
             () if is_authored && role.starts_with("creat") => Some(2),
             () if link.column.names_participant() || !is_essential => None,
             () if names_account || role == "follower" => Some(3),
-            () => (!is_role(&words) && self.count_referrers(link.child) == 0).then_some(4),
+            () => (!is_role(&words)
+                && !is_work
+                && (self.count_referrers(link.child) == 0
+                    || is_only_person && link.source == LinkSource::ForeignKey(OnDelete::Cascade)))
+            .then_some(4),
         }
     }
 
@@ -252,7 +283,9 @@ impl<'a> Ownership<'a> {
                         .is_some_and(|word| ["guest", "author", "visitor"].contains(&word.as_str()))
             })
             || self.links_from(table).any(|link| {
-                link.parent.holds_people() && link.names_owner() && link.is_mandatory()
+                link.parent.holds_people()
+                    && (link.names_owner() && link.is_mandatory()
+                        || link.role().starts_with("creat"))
             });
         // A composite key can include the column of the parent's owner.
         let names_owner = |link: &Link<'_>| matches!(self.routes(link.parent), [Route::Child(own)] if link.columns.len() > 1 && link.columns.iter().any(|c| c.name == own.column.name));

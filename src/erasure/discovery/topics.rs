@@ -17,6 +17,7 @@ pub enum Topic {
     NewColumns,
     OtherSubjects,
     Mentions,
+    OtherRoles,
     KeptContent,
     RelatedTables,
     UnlinkedTables,
@@ -50,6 +51,9 @@ impl Topic {
             }
             Self::JointRows => {
                 "These rows can have several authors or recipients. Should they be anonymized with the last one?"
+            }
+            Self::OtherRoles => {
+                "The rules erase these columns for one role only. If they say nothing about the people in other roles, declare None."
             }
             Self::Financial => {
                 "May these records be erased? If the law requires you to keep them, move them to `retain`."

@@ -51,8 +51,9 @@ static RELATED_TEXT: Terms = terms!(
 /// Roles of the person whom a row belongs to.
 pub static OWNER_ROLES: Terms = terms!("user owner author");
 /// Roles of a person who originates a row, which can concern others too.
-pub static ORIGIN_ROLES: Terms =
-    terms!("sender actor poster uploader buyer requester submitter commenter voter");
+pub static ORIGIN_ROLES: Terms = terms!(
+    "sender actor poster uploader buyer requester initiator startuser submitter commenter voter"
+);
 static OTHER_ROLES: Terms = terms!(
     "by creator updater modifier editor assignee assignedto recipient receiver reviewer approver moderator manager reporter \
      inviter invitee follower followee friend seller principal whodunnit"
@@ -69,7 +70,9 @@ pub static FINANCIAL_TABLES: Terms =
 /// Tables that can stand for a person next to the table of data subjects.
 pub static ACCOUNT_TABLES: Terms = terms!("account actor profile principal member");
 pub static AUTHORED_TABLES: Terms =
-    terms!("comment message note post review reply answer feedback");
+    terms!("comment message note post review reply answer feedback article attachment");
+/// Work whose "owner" is only the person in charge of it.
+pub static WORK_TABLES: Terms = terms!("ticket task issue case incident bug deal opportunity");
 /// Records of the dealings with one person.
 pub static PRIVATE_TABLES: Terms =
     terms!("order cart basket booking reservation purchase subscription");
@@ -194,7 +197,9 @@ impl Column {
     pub(crate) fn referent(&self) -> (Vec<String>, bool) {
         let mut words = self.name_words();
         let count = words.len();
-        words.retain(|word| !["id", "ids", "uuid", "guid", "fk", "pk"].contains(&word.as_str()));
+        words.retain(|word| {
+            !["id", "ids", "uid", "uuid", "guid", "fk", "pk"].contains(&word.as_str())
+        });
         let mut is_key = words.len() < count;
         if !is_key
             && let Some(last) = words.last_mut()

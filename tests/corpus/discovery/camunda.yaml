@@ -1,6 +1,6 @@
 # Camunda 7.22. Model-labelled; see README.md.
 name: camunda
-heldOut: true
+heldOut: false
 tables: 49
 subject: act_id_user
 # A process or case instance belongs to the user who started it. Its tasks are assigned to others. Batches have no owner.

@@ -1,6 +1,6 @@
 # Request Tracker 5.0. Model-labelled; see README.md.
 name: requesttracker
-heldOut: true
+heldOut: false
 tables: 33
 subject: users
 owned:

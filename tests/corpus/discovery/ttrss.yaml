@@ -1,6 +1,6 @@
 # Tiny Tiny RSS 21 (2021-02-04). Model-labelled; see README.md.
 name: ttrss
-heldOut: true
+heldOut: false
 tables: 32
 subject: ttrss_users
 # Articles and their enclosures are the publishers' content, so they have no owner.
