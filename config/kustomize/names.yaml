@@ -53,6 +53,7 @@ nameReference:
   - {kind: RightsWorkflow, path: spec/targets/mysql/awsIam/secretAccessKeyFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/mysql/awsIam/sessionTokenFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/mysql/caFrom/secretKeyRef/name}
+  - {kind: RightsWorkflow, path: spec/targets/mysql/contentScan/urlFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/mysql/urlFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/nats/caFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/nats/credentialsFrom/secretKeyRef/name}
@@ -67,6 +68,7 @@ nameReference:
   - {kind: RightsWorkflow, path: spec/targets/postgresql/awsIam/secretAccessKeyFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/postgresql/awsIam/sessionTokenFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/postgresql/caFrom/secretKeyRef/name}
+  - {kind: RightsWorkflow, path: spec/targets/postgresql/contentScan/urlFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/postgresql/urlFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/redis/caFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/redis/urlFrom/secretKeyRef/name}
@@ -80,6 +82,8 @@ nameReference:
   version: v1
   fieldSpecs:
   - {kind: RightsWorkflow, path: spec/desk/lettersFrom/configMapRef/name}
+  - {kind: RightsWorkflow, path: spec/targets/mysql/rulesFrom/configMapKeyRef/name}
+  - {kind: RightsWorkflow, path: spec/targets/postgresql/rulesFrom/configMapKeyRef/name}
 - kind: PrivacyDataStore
   group: domicile.dev
   fieldSpecs:

@@ -91,7 +91,7 @@ impl WithholdingConnector {
     async fn check_rules(&self) -> Result<Vec<Finding>, TargetError> {
         let mut findings = self.inner.check().await?;
         let catalog = self.read_catalog().await?;
-        findings.extend(check(&self.entries, &self.layout, &catalog));
+        findings.splice(..0, check(&self.entries, &self.layout, &catalog));
         findings.sort_by_key(|finding| finding.severity);
         Ok(findings)
     }

@@ -53,7 +53,7 @@ fn collect_from_schema(schema: &Value, found: &mut BTreeSet<String>) -> Result<(
 
 /// Returns specs that use every reference field. Each refers to the audited namespace's objects
 /// where it can, and otherwise to what lets the operator get that far.
-fn specs() -> [(&'static str, &'static str, Value); 9] {
+fn specs() -> [(&'static str, &'static str, Value); 10] {
     let foreign = json!({ "name": FOREIGN });
     let key = json!({ "secretKeyRef": { "name": FOREIGN, "key": "key" } });
     let store = |mut spec: Value| {
@@ -73,6 +73,11 @@ fn specs() -> [(&'static str, &'static str, Value); 9] {
             ],
         })
     };
+    let mut with_file = workflow("plain");
+    let file =
+        json!({ "configMapKeyRef": { "name": FOREIGN, "key": "key" }, "sha256": "0".repeat(64) });
+    with_file["targets"][0]["postgresql"] =
+        json!({ "storeRef": { "name": "plain" }, "rulesFrom": file });
     let cluster = |name: &str, first: i32| {
         json!({
             "name": name, "firstInstance": first, "address": format!("{{instance}}.{name}.invalid"),
@@ -117,6 +122,7 @@ fn specs() -> [(&'static str, &'static str, Value); 9] {
         ("PrivacyDataStore", "witnessed", witnessed),
         ("RightsWorkflow", "secrets", workflow("plain")),
         ("RightsWorkflow", "stores", workflow(FOREIGN)),
+        ("RightsWorkflow", "rules", with_file),
         ("FailoverDrill", "store", json!({ "storeRef": foreign })),
         (
             "FailoverDrill",

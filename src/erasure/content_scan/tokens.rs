@@ -124,7 +124,10 @@ fn phone_numbers(text: &str) -> impl Iterator<Item = &str> {
                 .map(str::len)
                 .filter(|length| *length > 0),
         );
-        let is_national = groups == [3, 3, 4] || groups.len() > 1 && number.starts_with(['0', '(']);
+        let is_national = groups == [3, 3, 4]
+            || groups.len() > 1
+                && number.starts_with(['0', '('])
+                && !number.get(2..)?.contains('+');
         let min_digits = if number.starts_with('+') {
             8
         } else {

@@ -194,8 +194,8 @@ fn invalid_targets_stall_the_workflow() {
     assert_eq!(reason, reasons::INVALID);
     assert_eq!(
         message,
-        "target accounts: the rule for table ticket refers to table booking, which has no rule in this target. Add a rule for booking \
-         under erase, or correct the follow or referencedBy field of the rule for ticket"
+        "target accounts, erase rule for table ticket: it refers to table booking, which has no rule in this target. Add a rule for booking \
+         under erase, or correct follow or referencedBy"
     );
     let mut cluster = sample_cluster();
     let mut followed = spec(&[("us-west", 1)]);

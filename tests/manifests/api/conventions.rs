@@ -82,7 +82,15 @@ type ConventionCheck = fn(&SchemaNode<'_>) -> Option<String>;
 
 /// Boolean fields that will never need a third value, each with the reason. A path that starts
 /// with a dot stands for every field of that name.
-const ALLOWED_BOOLEANS: [(&str, &str); 30] = [
+const ALLOWED_BOOLEANS: [(&str, &str); 32] = [
+    (
+        "PrivacyDataStore.status.rights[].contentScan",
+        "a privilege, like delete: it is needed or not",
+    ),
+    (
+        ".ignoreOtherReferences",
+        "other tables make a row shared or don't",
+    ),
     (
         "PrivacyDataStore.status.rights[].ledgerLogin",
         "an observation: all workers use the ledger's own login or don't",

@@ -16,7 +16,7 @@ fn referenced_kind(path: &[&str]) -> Option<&'static str> {
         [.., "locationRef", "name"] => Some("BackupLocation"),
         [.., "residencyPolicyRef", "name"] => Some("ResidencyPolicy"),
         [.., "workflowRef", "name"] => Some("RightsWorkflow"),
-        [.., "configMapRef", "name"] => Some("ConfigMap"),
+        [.., "configMapRef" | "configMapKeyRef", "name"] => Some("ConfigMap"),
         [.., reference, "name"] if reference.ends_with("Ref") => Some("Secret"),
         _ => None,
     }

@@ -79,6 +79,9 @@ impl Scenario {
         let resolution = json!({"target": "shop", "table": "customer", "where": {"email": "email"}, "yields": {"customerId": "id"}});
         workflow.resolve = from_value(resolution).unwrap();
         workflow.revision = 1;
+        // Both targets are in one database, which two URLs do not reveal.
+        let elsewhere = ["customer", "newsletter"].map(|table| json!({"target": "carts", "omission": table, "reason": "ErasedOtherwise", "because": "by the target shop"}));
+        workflow.accepted_omissions = from_value(json!(elsewhere)).unwrap();
         workflow.targets = vec![
             target(
                 "shop",

@@ -191,7 +191,7 @@ fn honors_accepted_omissions_and_reports_unmatched_ones() {
         let (status, _, message) = settled_condition(&mut cluster, RULES_COMPLETE);
         assert_eq!(status, "True", "{message}");
         assert!(
-            message.ends_with("in target accounts (reason: NobodyInIt)"),
+            message.ends_with("in target accounts (reason: NobodyInIt). Coverage is heuristic for these targets, which have no dataMap: accounts"),
             "{message}"
         );
     }
@@ -232,7 +232,8 @@ fn acceptance_that_quotes_legacy_text_keeps_rules_complete() {
     assert_eq!(
         message,
         format!(
-            "all omissions are accepted in spec.acceptedOmissions: {LEGACY} in target accounts (reason: NobodyInIt)"
+            "all omissions are accepted in spec.acceptedOmissions: {LEGACY} in target accounts (reason: NobodyInIt). Coverage is \
+             heuristic for these targets, which have no dataMap: accounts"
         )
     );
 }

@@ -152,6 +152,7 @@ fn opt_out_may_not_overwrite_a_column_that_selects_rows() {
         {"table": "t_*.note", "follow": {"author": "customer"}, "only": {"kind": "user"}},
         {"table": "address", "referencedBy": {"address_id": "customer"}},
         {"table": "subscriber", "where": {"email": "login"}},
+        {"table": "customer", "where": {"id": "id"}},
     ]);
     spec["targets"].as_array_mut().unwrap().push(second);
     for (table, column, dependent) in [

@@ -10,7 +10,7 @@ use super::settled_cluster;
 use domicile_api::conditions::{READY, reasons};
 use domicile_api::rights_targets::RulesFile;
 
-const VALID: &str = "# Reviewed.\nerase:\n- {table: people, where: {id: customerId}}\n";
+const VALID: &str = "# Reviewed.\nerase:\n- {table: people, where: {id: id}}\n";
 
 /// Pins `content` in the first target, and returns the reason and the message of `Ready`.
 fn apply(cluster: &mut FakeCluster, content: impl AsRef<[u8]>) -> (String, String) {

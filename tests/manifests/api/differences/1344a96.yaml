@@ -47,7 +47,7 @@ These signs are what is left of a text that wasn't UTF-8:
 - "rightsworkflows: v1alpha1.spec.targets[].webhook.probeURL: rule is new or changed: !self.contains('\\uFFFD')"
 What the rule judges besides came later, or had to be there before:
 - "privacydatastores: v1alpha1.spec.storage: rule is new or changed: !has(self.growTo) || !isQuantity(string(self.size)) || !isQuantity(string(self.growTo)) || quantity(string(self.growTo)).compareTo(quantity(string(self.size))) >= 0"
-- "rightsworkflows: v1alpha1.spec: rule is new or changed: self.targets.all(t, (!has(t.postgresql) || t.postgresql.erase.all(e, !has(e.where) || e.where.all(c, e.where[c] in self.identifiers))) && (!has(t.mysql) || t.mysql.erase.all(e, !has(e.where) || e.where.all(c, e.where[c] in self.identifiers))))"
+- "rightsworkflows: v1alpha1.spec: rule is new or changed: self.targets.all(t, (!has(t.postgresql) || !has(t.postgresql.erase) || t.postgresql.erase.all(e, !has(e.where) || e.where.all(c, e.where[c] in self.identifiers))) && (!has(t.mysql) || !has(t.mysql.erase) || t.mysql.erase.all(e, !has(e.where) || e.where.all(c, e.where[c] in self.identifiers))))"
 - "rightsworkflows: v1alpha1.spec.targets[].mongodb.erase[]: rule is new or changed: !has(self.takeOut) || self.where.exists(f, (f + '.').indexOf(self.takeOut) == 0 && (f + '.').charAt(size(self.takeOut)) == '.')"
 - "rightsworkflows: v1alpha1.spec.targets[].mongodb.erase[]: rule is new or changed: !has(self.takeOut) || !has(self.clearFields)"
 - "rightsworkflows: v1alpha1.spec.targets[].mysql.erase[]: rule is new or changed: has(self.where) || has(self.follow) || has(self.referencedBy)"
@@ -111,3 +111,6 @@ The check replaces one with a higher estimated cost, and the CRD accepts the sam
 The rules concern a new field, and an update that renames an identifier without it, which lifted every legal hold and opt-out:
 - "rightsworkflows: v1alpha1.spec: rule is new or changed: !has(self.formerIdentifiers) || self.formerIdentifiers.all(f, !(f.name in self.identifiers) && (!has(f.renamedTo) || f.renamedTo in self.identifiers))"
 - "rightsworkflows: v1alpha1.spec: rule is new or changed: self.identifiers.all(i, i in oldSelf.identifiers) || oldSelf.identifiers.all(i, i in self.identifiers || has(self.formerIdentifiers) && self.formerIdentifiers.exists(f, f.name == i))"
+"erase was required and rulesFrom did not exist, so every earlier object passes":
+- "rightsworkflows: v1alpha1.spec.targets[].mysql: rule is new or changed: has(self.rulesFrom) ? !(has(self.erase) || has(self.optOut) || has(self.retain) || has(self.dataMap)) : has(self.erase)"
+- "rightsworkflows: v1alpha1.spec.targets[].postgresql: rule is new or changed: has(self.rulesFrom) ? !(has(self.erase) || has(self.optOut) || has(self.retain) || has(self.dataMap)) : has(self.erase)"

@@ -78,3 +78,7 @@ The check replaces one with a higher estimated cost, and the CRD accepts the sam
 The rules concern a new field, and an update that renames an identifier without it, which lifted every legal hold and opt-out:
 - "rightsworkflows: v1alpha1.spec: rule is new or changed: !has(self.formerIdentifiers) || self.formerIdentifiers.all(f, !(f.name in self.identifiers) && (!has(f.renamedTo) || f.renamedTo in self.identifiers))"
 - "rightsworkflows: v1alpha1.spec: rule is new or changed: self.identifiers.all(i, i in oldSelf.identifiers) || oldSelf.identifiers.all(i, i in self.identifiers || has(self.formerIdentifiers) && self.formerIdentifiers.exists(f, f.name == i))"
+"erase was required and rulesFrom did not exist, so every earlier object passes":
+- "rightsworkflows: v1alpha1.spec.targets[].mysql: rule is new or changed: has(self.rulesFrom) ? !(has(self.erase) || has(self.optOut) || has(self.retain) || has(self.dataMap)) : has(self.erase)"
+- "rightsworkflows: v1alpha1.spec.targets[].postgresql: rule is new or changed: has(self.rulesFrom) ? !(has(self.erase) || has(self.optOut) || has(self.retain) || has(self.dataMap)) : has(self.erase)"
+- "rightsworkflows: v1alpha1.spec: rule is new or changed: self.targets.all(t, (!has(t.postgresql) || !has(t.postgresql.erase) || t.postgresql.erase.all(e, !has(e.where) || e.where.all(c, e.where[c] in self.identifiers))) && (!has(t.mysql) || !has(t.mysql.erase) || t.mysql.erase.all(e, !has(e.where) || e.where.all(c, e.where[c] in self.identifiers))))"
