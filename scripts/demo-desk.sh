@@ -1,4 +1,4 @@
-# The last part of both demos: the desk (web console), with requests that need manual action.
+# A part of both demos: the desk (web console), with requests that need manual action.
 # shellcheck shell=bash disable=SC2154 # The other parts of the demo assign these variables.
 
 # Submits a request that needs manual action, and stores its ID in $request.

@@ -21,4 +21,6 @@ show_scan() {
   done
   cat "$work/scan"
   grep -q 'visit.*details' "$work/scan" || die "the scan reported another column"
+  # The change to the workflow replaces pods, which ends their port-forwards.
+  kubectl rollout status deployment --selector domicile.dev/workflow=consumers --namespace records --timeout=180s >/dev/null
 }

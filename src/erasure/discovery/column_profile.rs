@@ -84,7 +84,7 @@ impl ColumnProfile {
         });
         let mut addresses = Vec::new();
         extract(value, &[TokenKind::Email], |_, address| {
-            addresses.push(address.to_owned())
+            addresses.push(address.to_owned());
         });
         self.addresses += usize::from(addresses == [value]);
         if value.starts_with('{')
