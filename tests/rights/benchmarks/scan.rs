@@ -56,7 +56,7 @@ async fn list_erased_subjects(shop: &Deployment) {
         .unwrap();
 }
 
-/// Adds rows of about 1 KiB. Each has a UUID and one address, which is its customer's or a stranger's in turn.
+/// Adds rows of about 1 KiB. Each has a UUID and one address, which is its customer's or a guest's in turn.
 async fn grow(app: &SqlFixture, mebibytes: u32) {
     while app
         .query_value(&format!(
