@@ -27,6 +27,11 @@ const STATUS_QUERY: Query = Query {
     types: &[],
     timeout: TIMEOUT,
 };
+const TIME_QUERY: Query = Query {
+    sql: "SELECT pg_catalog.now()",
+    types: &[],
+    timeout: TIMEOUT,
+};
 const CLAIM_QUERY: Query = Query {
     sql: "SELECT * FROM worker.claim_scan($1, $2, $3, $4)",
     types: &[Type::TEXT, Type::TEXT, Type::TIMESTAMPTZ, Type::UUID],
@@ -102,6 +107,12 @@ impl Ledger {
     pub async fn content_scans(&self) -> Result<Vec<ScanStatus>, LedgerError> {
         let rows = self.pool.query(&STATUS_QUERY, &[]).await?;
         decode_json(rows.first().ok_or_else(decode_error)?.try_get(0)?)
+    }
+
+    /// Returns the time of the ledger's server, by which schedules run.
+    pub async fn current_time(&self) -> Result<Timestamp, LedgerError> {
+        let rows = self.pool.query(&TIME_QUERY, &[]).await?;
+        Ok(rows.first().ok_or_else(decode_error)?.try_get(0)?)
     }
 
     /// Returns a lease if a scan is due, and no other worker has one.

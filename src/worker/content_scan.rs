@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use jiff::Timestamp;
 use tokio::sync::{Semaphore, watch};
 use tracing::{debug, info, warn};
 
@@ -107,13 +106,16 @@ impl ScanLoop {
             ..
         } = &*self.context;
         let _permit = self.permits.acquire().await;
-        // The ledger compares this time with its own clock.
         let schedule = target
             .system
             .content_scan()
             .and_then(|settings| settings.schedule.as_ref());
-        let scheduled_at =
-            schedule.and_then(|schedule| last_due(schedule, Timestamp::now()).ok()?);
+        let scheduled_at = match schedule {
+            Some(schedule) => last_due(schedule, ledger.current_time().await?)
+                .ok()
+                .flatten(),
+            None => None,
+        };
         let Some(lease) = ledger
             .claim_scan(keys, &target.name, rules_digest, scheduled_at)
             .await?

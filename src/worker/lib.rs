@@ -22,8 +22,8 @@
 //! - [`batch_stats`], [`metrics`], [`http`]: autoscaling input and observability
 //!
 //! This module reloads the configuration, supervises the loops and handles shutdown. A worker never
-//! accesses another region's targets, does not need the Kubernetes API server, and never times a
-//! lease by the wall clock.
+//! accesses another region's targets, does not need the Kubernetes API server, and never reads the
+//! wall clock.
 
 pub mod backoff;
 pub mod batch_size;
