@@ -34,6 +34,8 @@ pub struct RestoredTable {
     pub identifying_columns: BTreeSet<String>,
     /// The columns with a unique index of their own.
     pub unique_columns: BTreeSet<String>,
+    /// The columns whose type can hold JSON.
+    pub json_columns: BTreeSet<String>,
 }
 
 /// Returns the columns of its own table that a rule uses.
@@ -86,12 +88,15 @@ pub fn prune_rules(mut rules: Vec<TableErasure>, tables: &RestoredTables) -> Vec
         let clears_columns = !rule.clear_columns.is_empty();
         rule.clear_columns.retain(has);
         rule.clear_with.retain(|column, _| has(column));
-        rule.follow.retain(|column, _| has(column));
+        let lacks_parent_key =
+            rule.referenced_by.is_empty() && missing_references(rule, tables).next().is_some();
+        rule.follow
+            .retain(|column, _| has(column) && !lacks_parent_key);
         // With one condition fewer, the rule would match other data subjects. Without any column to
         // clear, it would delete rows that must be kept.
         let mut conditions = rule.columns.keys().chain(rule.only.keys());
         conditions.all(has)
-            && missing_references(rule, tables).next().is_none()
+            && (rule.referenced_by.is_empty() || missing_references(rule, tables).next().is_none())
             && !(clears_columns && rule.clear_columns.is_empty())
     });
     loop {
@@ -238,7 +243,8 @@ pub fn find_rename_candidates(
         // Without the referencing column, no row of the backup was reached by this rule.
         let mut referencing = rule.referenced_by.values();
         if referencing.any(|t| !tables.contains_key(&split_name(t)))
-            || missing_references(rule, tables).next().is_some()
+            || (rule.columns.is_empty() || !rule.referenced_by.is_empty())
+                && missing_references(rule, tables).next().is_some()
         {
             continue;
         }
@@ -316,14 +322,19 @@ fn column_rename_candidates(
             rule: Some(TableErasure {
                 table: rule.table.clone(),
                 columns: [(column.clone(), identifier.clone())].into(),
+                json_path: rule.json_path.clone(),
                 only: rule.only.clone(),
                 compare,
                 ..TableErasure::default()
             }),
         }
     };
-    table
-        .identifying_columns
+    let columns = if rule.json_path.is_some() {
+        &table.json_columns
+    } else {
+        &table.identifying_columns
+    };
+    columns
         .iter()
         .filter(is_candidate)
         .map(to_candidate)
@@ -339,7 +350,8 @@ pub async fn read_tables(client: &Client) -> anyhow::Result<RestoredTables> {
            WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped AND (t.typcategory = 'S' OR t.typname = 'uuid' OR EXISTS (\
              SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisunique AND i.indnkeyatts = 1 AND i.indkey[0] = a.attnum))), \
          ARRAY(SELECT a.attname::text FROM pg_index i JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = i.indkey[0] \
-           WHERE i.indrelid = c.oid AND i.indisunique AND i.indnkeyatts = 1) \
+           WHERE i.indrelid = c.oid AND i.indisunique AND i.indnkeyatts = 1), \
+         ARRAY(SELECT a.attname::text FROM pg_attribute a WHERE a.attrelid = c.oid AND a.atttypid = ANY ('{json,jsonb,text,varchar}'::regtype[])) \
          FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind IN ('r', 'p', 'm', 'v', 'f')";
     let rows = client
         .query(sql, &[])
@@ -355,6 +367,7 @@ pub async fn read_tables(client: &Client) -> anyhow::Result<RestoredTables> {
             is_partition: row.try_get(4)?,
             columns: columns.into_iter().collect(),
             identifying_columns: identifying_columns.into_iter().collect(),
+            json_columns: row.try_get::<_, Vec<String>>(7)?.into_iter().collect(),
             unique_columns: row.try_get::<_, Vec<String>>(6)?.into_iter().collect(),
         };
         Ok((name, table))
@@ -374,7 +387,34 @@ mod tests {
             is_partition: false,
             identifying_columns: columns.clone(),
             unique_columns: BTreeSet::new(),
+            json_columns: columns.clone(),
             columns,
+        }
+    }
+
+    #[test]
+    fn missing_parent_key_or_json_column_hides_no_rows() {
+        let rules: Vec<TableErasure> = serde_json::from_value(serde_json::json!([
+            {"table": "users", "where": {"id": "id"}},
+            {"table": "post", "where": {"email": "email"}, "follow": {"author": "users"}, "parentKey": "uuid"},
+            {"table": "event", "where": {"payload": "email"}, "jsonPath": "to"},
+        ])).unwrap();
+        for (users, post) in [
+            (&["id", "uuid"][..], &["email"][..]),
+            (&["id"], &["email", "author"]),
+        ] {
+            let tables = [("users", users), ("post", post), ("event", &["data"])]
+                .map(|(name, columns)| (split_name(name), table(columns)))
+                .into();
+            assert_eq!(
+                serde_json::json!(prune_rules(rules.clone(), &tables)[1]),
+                serde_json::json!({"table": "post", "where": {"email": "email"}})
+            );
+            let candidates = find_rename_candidates(&rules, &BTreeSet::new(), &tables, &[]);
+            assert_eq!(
+                candidates[0].rule.as_ref().unwrap().json_path,
+                rules[2].json_path
+            );
         }
     }
 
