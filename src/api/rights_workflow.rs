@@ -644,9 +644,9 @@ pub struct RightsWorkflowStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backlog: Option<Backlog>,
 
-    /// The rules file that is in force for each target with `rulesFrom`.
+    /// The rules file that is in force for each target with `rulesFrom`, followed by its replacement until that is deployed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 64))]
+    #[schemars(length(max = 128))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub rules_files: Vec<RulesFileStatus>,
 }

@@ -35,6 +35,7 @@ use super::process::shutdown_token;
 use domicile_api::names::rights::FRONT_DESK;
 use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_gateway::validate::MAX_RECEIPT_AGE;
+use domicile_operator::workflow::{effective_rules, observe::read_rules_files};
 use domicile_rules::deadlines::PrivacyRequestKind;
 use domicile_spreadsheet::file_format::file_too_large;
 use domicile_spreadsheet::grid::MAX_FILE_BYTES;
@@ -209,7 +210,18 @@ pub async fn run(
     print: impl Fn(&str) -> anyhow::Result<()>,
 ) -> anyhow::Result<ExitCode> {
     let bytes = read_spreadsheet(spreadsheet)?;
-    let workflow = get_workflow(&client, namespace, &args.workflow).await?;
+    let mut workflow = get_workflow(&client, namespace, &args.workflow).await?;
+    let contents = read_rules_files(&client, &workflow)
+        .await
+        .unwrap_or_default();
+    if !effective_rules::resolve(&mut workflow, &contents, None)
+        .unusable
+        .is_empty()
+    {
+        eprintln!(
+            "Warning: failed to read the rules files, so the preview may show rows as valid that lack a required identifier."
+        );
+    }
     let context = import_context(&workflow, Timestamp::now());
     let parsed = parse_spreadsheet(&bytes, &args.settings(), &context).map_err(
         |SpreadsheetError(ambiguity)| {

@@ -83,14 +83,14 @@ pub struct ConfigMapKeyRef {
     pub key: String,
 }
 
-/// The last valid rules file of a target.
+/// A valid rules file of a target.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RulesFileStatus {
     /// Name of the target that has `rulesFrom`.
     #[schemars(length(min = 1, max = 63))]
     pub target: String,
 
-    /// SHA-256 digest of the file whose rules are in force.
+    /// SHA-256 digest of the file, as pinned in `rulesFrom`.
     #[schemars(length(max = 64))]
     pub sha256: String,
 

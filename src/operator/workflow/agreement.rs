@@ -64,6 +64,13 @@ pub fn spec_digests(spec: &RightsWorkflowSpec) -> BTreeMap<String, String> {
     for t in &spec.targets {
         let path = |field: &str| format!("spec.targets[{}].{field}", t.name);
         add(
+            path("contentScan"),
+            json!(
+                t.content_scan()
+                    .map(|scan| (&scan.schedule, &scan.signed_up_at))
+            ),
+        );
+        add(
             path("manual.kinds"),
             json!(t.manual.as_ref().map(|m| &m.kinds)),
         );

@@ -23,6 +23,8 @@ pub struct RulesFiles {
     pub status: Vec<RulesFileStatus>,
     /// The problems of targets that keep their last valid rules.
     pub outdated: Vec<Problem>,
+    /// The number of targets whose rules are not those of the pinned file.
+    pub behind: i64,
     /// The problems of targets that have no valid rules.
     pub unusable: Vec<Problem>,
 }
@@ -76,22 +78,29 @@ pub fn resolve(
             .status
             .iter()
             .flat_map(|status| &status.rules_files)
-            .find(|file| file.target == name);
-        let last_valid = recorded.and_then(|recorded| {
+            .filter(|file| file.target == name);
+        let deployed = running.and_then(|running| {
             let mut last = target.clone();
             last.set_rules(
-                running?
+                running
                     .targets
                     .iter()
                     .find(|t| t.name == name)?
                     .system
                     .sql_rules()?,
             );
-            (fingerprint(&last) == recorded.fingerprint).then_some(last)
+            let fingerprint = fingerprint(&last);
+            Some((
+                recorded
+                    .clone()
+                    .rfind(|file| file.fingerprint == fingerprint)?,
+                last,
+            ))
         });
+        let (in_force, last_valid) = deployed.unzip();
         let unchanged = last_valid
             .as_ref()
-            .filter(|_| recorded.is_some_and(|file| file.sha256 == source.sha256));
+            .filter(|_| in_force.is_some_and(|file| file.sha256 == source.sha256));
         let loaded = match (find_content(&source, contents.get(&name)), unchanged) {
             (Err(error), _) => Err((reasons::RULES_FILE_MISSING, error)),
             (Ok(_), Some(unchanged)) => Ok(unchanged.clone()),
@@ -100,10 +109,17 @@ pub fn resolve(
         };
         match loaded {
             Ok(loaded) => {
+                // A pause or another problem can keep the new rules from being deployed.
+                let fingerprint = fingerprint(&loaded);
+                files.status.extend(
+                    in_force
+                        .filter(|file| file.fingerprint != fingerprint)
+                        .cloned(),
+                );
                 files.status.push(RulesFileStatus {
                     target: name,
                     sha256: source.sha256,
-                    fingerprint: fingerprint(&loaded),
+                    fingerprint,
                 });
                 *target = loaded;
             }
@@ -115,7 +131,12 @@ pub fn resolve(
                 let message = format!(
                     "target {name}: failed to load {key} from ConfigMap {config_map}: {error:#}"
                 );
-                files.status.extend(recorded.cloned());
+                files.status.extend(
+                    recorded
+                        .filter(|file| in_force.is_none_or(|other| other == *file))
+                        .cloned(),
+                );
+                files.behind += i64::from(unchanged.is_none());
                 match last_valid {
                     Some(last) => {
                         files.outdated.push(Problem::new(

@@ -268,7 +268,7 @@ pub async fn observe(
         scaling: controller_state.scaling.get(workflow.uid().as_deref()),
         workflow,
     };
-    let contents = Box::pin(read_rules_files(ctx, &observed.workflow)).await?;
+    let contents = Box::pin(read_rules_files(&ctx.client, &observed.workflow)).await?;
     observed.load_rules_files(&contents);
     for secret in own_secrets {
         observed.record_secret(&secret);
@@ -300,14 +300,13 @@ pub async fn observe(
     Ok(observed)
 }
 
-async fn read_rules_files(
-    ctx: &Context,
+/// Returns the content of the file that each `rulesFrom` names.
+pub async fn read_rules_files(
+    client: &kube::Client,
     workflow: &RightsWorkflow,
 ) -> anyhow::Result<FileContents> {
-    let api: Api<ConfigMap> = Api::namespaced(
-        ctx.client.clone(),
-        &workflow.namespace().unwrap_or_default(),
-    );
+    let api: Api<ConfigMap> =
+        Api::namespaced(client.clone(), &workflow.namespace().unwrap_or_default());
     let mut contents = FileContents::new();
     for target in &workflow.spec.targets {
         let Some(file) = target

@@ -298,7 +298,7 @@ fn resolve_config(
                 former_identifiers: spec.former_identifiers.clone(),
                 promptness_seconds: spec.promptness_seconds,
                 closed_requests_months: spec.retention.closed_requests_months,
-                revision: revision(workflow),
+                revision: revision(workflow) - observed.rules_files.behind,
                 nobody_found: spec.nobody_found,
                 accepted_omissions: spec.accepted_omissions.clone(),
                 keys_lost_at: observed.keys.as_ref().and_then(|k| k.lost_at),
@@ -328,13 +328,17 @@ fn resolve_config(
 }
 
 /// Returns a number that increases with every spec change, and also when the workflow is deleted
-/// and recreated.
+/// and recreated. It leaves room for each rules file that arrives after its digest.
 fn revision(workflow: &domicile_api::RightsWorkflow) -> i64 {
     let created_at = workflow.metadata.creation_timestamp.as_ref();
     let created_at = created_at.map_or(0, |t| t.0.as_second());
-    created_at
-        .saturating_mul(1_000_000)
-        .saturating_add(workflow.metadata.generation.unwrap_or(0))
+    created_at.saturating_mul(1_000_000).saturating_add(
+        workflow
+            .metadata
+            .generation
+            .unwrap_or(0)
+            .saturating_mul(100),
+    )
 }
 
 fn store_not_found(store: &str, field: &str) -> Problem {

@@ -150,3 +150,36 @@ fn rules_for_a_thousand_tables_reach_only_workers_that_know_data_maps() {
         1000
     );
 }
+
+#[test]
+fn file_that_was_never_deployed_does_not_replace_the_last_valid_rules() {
+    let mut cluster = settled_cluster();
+    apply(&mut cluster, VALID);
+    let (ledger, next) = (
+        cluster.observed.workflow.spec.ledger_ref.clone(),
+        VALID.replace("people", "members"),
+    );
+    cluster.update_workflow(|workflow| workflow.spec.ledger_ref.name = "mistyped".into());
+    apply(&mut cluster, &next);
+    let files = std::mem::take(&mut cluster.rules_files);
+    cluster.update_workflow(|workflow| workflow.spec.ledger_ref = ledger);
+    cluster.settle();
+    assert!(cluster.condition(READY).2.ends_with("stay in force"));
+
+    // A worker with the former rules must not publish them over those of the file.
+    let revision = cluster.observed.running_config().unwrap().revision;
+    cluster.rules_files = files;
+    cluster.settle();
+    assert!(cluster.observed.running_config().unwrap().revision > revision);
+    let status = &cluster
+        .observed
+        .workflow
+        .status
+        .as_ref()
+        .unwrap()
+        .rules_files;
+    assert_eq!(
+        Vec::from_iter(status.iter().map(|file| &file.sha256)),
+        [&digest(next)]
+    );
+}
