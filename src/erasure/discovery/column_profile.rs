@@ -157,6 +157,14 @@ impl ColumnProfile {
         })
     }
 
+    pub fn is_always_set(&self) -> bool {
+        self.count >= MIN_VALUES && self.count == self.hashes.len()
+    }
+
+    pub fn is_distinct(&self) -> bool {
+        self.count >= MIN_VALUES && BTreeSet::from_iter(self.hashes()).len() == self.count
+    }
+
     pub fn holds_addresses(&self) -> bool {
         self.addresses * 2 > self.count
     }

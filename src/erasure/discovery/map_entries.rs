@@ -168,22 +168,17 @@ impl EntryPlanner<'_> {
 
     fn classify_column(&self, table: &Table, column: &Column, gaps: &[Gap<'_>]) -> Option<Topic> {
         let sample = &self.evidence.sample;
+        let subject = &self.evidence.subject;
         let owner = match self.ownership.routes(table) {
-            [Route::Subject] => self
-                .evidence
-                .subject
+            [Route::Subject] => subject
                 .key
                 .keys()
-                .next()
-                .and_then(|name| table.column(name)),
-            [Route::Child(link)] if link.parent.oid == self.evidence.subject.table.oid => {
-                Some(link.column)
+                .find_map(|name| Some(sample.profile(table, table.column(name)?))),
+            [Route::Child(link)] if link.parent.oid == subject.table.oid => {
+                Some(sample.profile(table, link.column))
             }
-            _ => None,
-        };
-        let owner = match self.ownership.routes(table) {
             [Route::Field { column, path, .. }] => sample.profile(table, column).fields.get(*path),
-            _ => owner.map(|owner| sample.profile(table, owner)),
+            _ => None,
         };
         // For a table that the user has decided on, the content scan reports mentions.
         let is_new = self.declarations.of_table(table).is_none()

@@ -8,8 +8,8 @@ use crate::guessed_omissions::is_attachment;
 use crate::rule_graph::OnDelete;
 use crate::schema::links::{Link, LinkSource};
 use crate::schema::vocabulary::{
-    ACCOUNT_TABLES, AUTHORED_TABLES, FINANCIAL_TABLES, JOINT_OWNERS, ORIGIN_ROLES, PART_TABLES,
-    PEOPLE_TABLES, PRIVATE_TABLES, SHARED_TABLES, WORK_TABLES, is_role,
+    ACCOUNT_TABLES, AUTHORED_TABLES, FINANCIAL_TABLES, IDENTITY_TABLES, JOINT_OWNERS, ORIGIN_ROLES,
+    PART_TABLES, PEOPLE_TABLES, PRIVATE_TABLES, SHARED_TABLES, WORK_TABLES, is_role,
 };
 use crate::schema::{Column, Table, TableKind, is_valid_name};
 
@@ -21,7 +21,7 @@ pub enum Route<'a> {
     Existing,
     Child(&'a Link<'a>),
     Parent(&'a Link<'a>),
-    /// A table such as `paper_authors` lists the owners.
+    /// The owners refer to the row, from their accounts or from a table such as `paper_authors`.
     Joint(&'a Link<'a>),
     Address(&'a Column),
     /// A JSON field holds a key of the data subject.
@@ -67,6 +67,12 @@ impl<'a> Ownership<'a> {
             ownership.add(table, vec![Route::Existing]);
         }
         ownership.add(subject, vec![Route::Subject]);
+        for link in evidence.links.outgoing(subject.oid) {
+            if ownership.is_open(link.parent) && ownership.is_supertype(link) {
+                ownership.add(link.parent, vec![Route::Joint(link)]);
+                ownership.accounts.insert(link.parent.oid);
+            }
+        }
         for link in evidence.links.incoming(subject.oid) {
             let is_account =
                 link.child.holds_people() || ACCOUNT_TABLES.contains(link.child.noun().as_str());
@@ -84,7 +90,7 @@ impl<'a> Ownership<'a> {
                 .map(|link| this.with_other_types(link))
         });
         ownership.add_all(Self::find_joint_owners);
-        while (0..3)
+        while (0..4)
             .any(|max_rank| ownership.add_all(|this, table| this.find_container(table, max_rank)))
             || ownership.add_all(Self::find_address)
             || ownership.add_all(Self::find_field)
@@ -98,7 +104,7 @@ impl<'a> Ownership<'a> {
     }
 
     /// Returns whether the data subject may have a part in rows of the table that the routes do not reach: its rows, or
-    /// those that contain them, refer to a second account.
+    /// those that contain them, refer to a second account or have an address.
     pub fn is_contested(&self, table: &Table) -> bool {
         let [Route::Child(own), ..] = self.routes(table) else {
             return false;
@@ -111,6 +117,7 @@ impl<'a> Ownership<'a> {
         !self.accounts.contains(&table.oid)
             && (self.links_from(table).any(is_second)
                 || own.filter.is_some()
+                || !own.names_owner() && self.find_address(own.child).is_some()
                 || self.is_contested(own.parent))
     }
 
@@ -158,10 +165,38 @@ impl<'a> Ownership<'a> {
         self.evidence.links.incoming(table.oid).len()
     }
 
+    /// Returns whether each account has a row of its own in the parent, as with `users.person_id`.
+    fn is_supertype(&self, link: &Link<'_>) -> bool {
+        let noun = link.parent.noun();
+        let is_single = link.column.unique
+            || self
+                .evidence
+                .sample
+                .profile(link.child, link.column)
+                .is_distinct();
+        // Workers skip a parent row that refers to an owner, and with it all rows that follow it.
+        let leads_to_owner = |other: &Link<'_>| {
+            other.is_declared()
+                && other.parent.oid != link.parent.oid
+                && std::iter::once(other)
+                    .chain(self.links_from(other.parent))
+                    .any(|next| [link.child.oid, link.parent.oid].contains(&next.parent.oid))
+        };
+        [&ACCOUNT_TABLES, &IDENTITY_TABLES]
+            .iter()
+            .any(|terms| terms.contains(noun.as_str()))
+            && is_single
+            && link.is_declared()
+            && link.is_joinable()
+            && link.names_parent()
+            && link.parent.schema == link.child.schema
+            && !self.links_from(link.parent).any(leads_to_owner)
+    }
+
     /// Returns how likely a link to an account names the owner of its row, the most likely as 0.
-    fn rank_owner(&self, link: &Link<'_>) -> Option<u8> {
+    fn rank_owner(&self, link: &Link<'a>) -> Option<u8> {
         let (role, words) = (link.role(), link.column.referent().0);
-        let is_work = WORK_TABLES.contains(link.child.noun().as_str())
+        let is_work = WORK_TABLES.contains(link.child.noun().trim_end_matches("inst"))
             || self
                 .links_from(link.child)
                 .any(|other| other.role().starts_with("assign"));
@@ -181,22 +216,36 @@ impl<'a> Ownership<'a> {
                 && link.child.columns.iter().any(Column::is_personal);
         match () {
             () if self.evidence.select_children(link).is_none()
-                || self.evidence.is_shared(link) =>
+                || self.evidence.is_shared(link)
+                || SHARED_TABLES.contains(role.as_str()) && !link.names_parent() =>
             {
                 None
             }
             () if link.filter.is_some() => Some(5),
             () if link.names_parent() || role == self.evidence.subject.table.noun() => Some(0),
             () if is_work && role == "owner" => None,
-            () if link.names_owner() => Some(1),
+            () if link.names_owner()
+                || ["", "who", "username", "login"].contains(&role.as_str()) =>
+            {
+                Some(1)
+            }
             () if ORIGIN_ROLES.contains(role.as_str())
                 || role == "recipient" && link.is_mandatory() =>
             {
                 Some(2)
             }
-            () if is_authored && role.starts_with("creat") => Some(2),
+            () if link.child.is_made_by(&role) && self.find_address(link.child).is_none()
+                || is_authored
+                    && ["creat", "report", "upload", "posted", "submit"]
+                        .iter()
+                        .any(|verb| role.starts_with(verb)) =>
+            {
+                Some(2)
+            }
             () if link.column.names_participant() || !is_essential => None,
-            () if names_account || role == "follower" => Some(3),
+            () if names_account || link.column.names_owner() && !is_work || role == "follower" => {
+                Some(3)
+            }
             () => (!is_role(&words)
                 && !is_work
                 && (self.count_referrers(link.child) == 0
@@ -227,9 +276,10 @@ impl<'a> Ownership<'a> {
                     .links_from(other.parent)
                     .any(|l| self.accounts.contains(&l.parent.oid))
         };
-        let extends_other = self
-            .links_from(table)
-            .any(|other| other.is_declared() && table.id_column() == Some(other.column));
+        let extends_other = !AUTHORED_TABLES.contains(table.noun().as_str())
+            && self
+                .links_from(table)
+                .any(|other| other.is_declared() && table.id_column() == Some(other.column));
         (link.is_mandatory() || !extends_other && !self.links_from(table).any(is_detail))
             .then_some(link)
     }
@@ -275,6 +325,10 @@ impl<'a> Ownership<'a> {
         // A guest who comments on the data subject's post has no account.
         let has_author = AUTHORED_TABLES.contains(table.noun().as_str())
             && table.columns.iter().any(Column::is_personal)
+            || table
+                .columns
+                .iter()
+                .any(|c| c.referent() == (vec!["owner".to_owned()], true))
             || table.columns.iter().any(|c| {
                 c.is_personal()
                     && c.referent()
@@ -283,12 +337,17 @@ impl<'a> Ownership<'a> {
                         .is_some_and(|word| ["guest", "author", "visitor"].contains(&word.as_str()))
             })
             || self.links_from(table).any(|link| {
-                link.parent.holds_people()
-                    && (link.names_owner() && link.is_mandatory()
+                (link.parent.holds_people() || self.accounts.contains(&link.parent.oid))
+                    && ((link.names_owner() || link.column.names_owner()) && link.is_mandatory()
                         || link.role().starts_with("creat"))
             });
         // A composite key can include the column of the parent's owner.
-        let names_owner = |link: &Link<'_>| matches!(self.routes(link.parent), [Route::Child(own)] if link.columns.len() > 1 && link.columns.iter().any(|c| c.name == own.column.name));
+        let names_owner = |link: &Link<'_>| match self.routes(link.parent) {
+            [Route::Child(own)] => {
+                link.columns.len() > 1 && link.columns.iter().any(|c| c.name == own.column.name)
+            }
+            _ => false,
+        };
         let rank = |link: &Link<'_>| {
             if link.column.not_null {
                 u8::from(!names_owner(link) && !link.extends_parent())
@@ -302,9 +361,30 @@ impl<'a> Ownership<'a> {
                 && link.parent.oid != table.oid
                 && table.name_words().starts_with(&link.parent.name_words())
         });
+        let has_person = self.links_from(table).any(|link| {
+            self.accounts.contains(&link.parent.oid)
+                && !link.role().starts_with("assign")
+                && link.role() != "owner"
+        });
         let containers = self.links_from(table).filter(|link| {
             let is_plain = link.names_parent() || link.filter.is_some() || link.extends_parent();
-            let is_part = link.is_mandatory() && (is_plain || link.is_declared())
+            // Some frameworks declare no column as NOT NULL.
+            let is_always_set = max_rank > 2
+                && is_plain
+                && !has_person
+                && link.source != LinkSource::ForeignKey(OnDelete::Unlink)
+                && table.columns.iter().all(|c| {
+                    !c.not_null
+                        || self.links_from(table).all(|other| other.column != c)
+                        || table.id_column() == Some(c)
+                })
+                && self
+                    .evidence
+                    .sample
+                    .profile(table, link.column)
+                    .is_always_set();
+            let is_part = is_always_set
+                || link.is_mandatory() && (is_plain || link.is_declared())
                 || is_plain
                     && (link.extends_parent()
                         || !link.is_declared() && self.count_referrers(table) == 0);
@@ -407,6 +487,13 @@ impl<'a> Ownership<'a> {
                 && (is_named
                     && (link.is_declared()
                         || link.column.referent().0.last() == Some(&table.noun()))
+                    || link.source == LinkSource::Values
+                        && table.name_words().starts_with(&link.child.name_words())
+                        && self
+                            .evidence
+                            .sample
+                            .profile(link.child, link.column)
+                            .is_distinct()
                     || link.is_declared()
                         && !link.extends_parent()
                         && is_attachment(

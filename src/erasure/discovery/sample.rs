@@ -93,9 +93,12 @@ impl<'a> Sampler<'a> {
         let (mut sample, mut subjects) = (Sample::default(), SubjectIndex::default());
         // The table of data subjects is read twice, because it can mention them too.
         for table in std::iter::once(subject.table).chain(&schema.tables) {
-            let columns = Vec::from_iter(table.columns.iter().filter(|c| {
-                c.holds_text() || c.is_matchable() || schema.is_mysql && c.type_name == "bytea"
-            }));
+            let columns = Vec::from_iter(
+                table
+                    .columns
+                    .iter()
+                    .filter(|c| c.holds_text() || c.is_matchable()),
+            );
             let expressions = Vec::from_iter(
                 self.reader
                     .iter()

@@ -50,7 +50,7 @@ impl Topic {
                 "Do these JSON fields name the owner of their row? Each rule needs an index, which --check suggests."
             }
             Self::JointRows => {
-                "These rows can have several authors or recipients. Should they be anonymized with the last one?"
+                "Several data subjects can refer to one of these rows, for example as its authors. Should it be anonymized with the last one?"
             }
             Self::OtherRoles => {
                 "The rules erase these columns for one role only. If they say nothing about the people in other roles, declare None."

@@ -1,13 +1,14 @@
 //! Finds links without foreign keys from sampled values, and drops the guesses that the values contradict.
 //! Performs no I/O.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 
 use super::column_profile::MIN_VALUES;
 use super::sample::Sample;
 use super::subject::capitalize;
 use crate::schema::links::{Link, LinkSource, Links};
-use crate::schema::vocabulary::ACCOUNT_TABLES;
+use crate::schema::vocabulary::{ACCOUNT_TABLES, EXTERNAL, is_role};
 use crate::schema::{Column, Schema, Table, TypeClass};
 use crate::secret_names::split_words;
 
@@ -54,6 +55,7 @@ pub fn list_candidates<'a>(
                 .map(|hash| (hash, index)),
         );
     }
+    let nouns = Vec::from_iter(schema.tables.iter().map(|table| (table.noun(), table)));
     let mut candidates = Vec::new();
     for child in &schema.tables {
         let known = links.outgoing(child.oid);
@@ -66,9 +68,18 @@ pub fn list_candidates<'a>(
                     LinkSource::Polymorphic(discriminator) => {
                         candidates.extend(resolve_types(schema, link, discriminator, sample));
                     }
+                    LinkSource::Name
+                        if is_external(column) && column.class() == TypeClass::Number => {}
                     LinkSource::Name if link.key.is_none() && link.parent.oid != subject.oid => {}
                     _ => candidates.push(link.clone()),
                 }
+            }
+            if sample.profile(child, column).count >= MIN_VALUES
+                && known.iter().all(|link| !link.columns.contains(&column))
+            {
+                let link = guess_loosely(&nouns, subject, child, column)
+                    .map(|parent| Link::new(child, column, parent, LinkSource::Name));
+                candidates.extend(link.filter(Link::is_joinable));
             }
             // A number such as `member_no` counts if the data subjects have a key of the same name.
             let namesake = subject.column(&column.name).filter(|key| {
@@ -111,6 +122,50 @@ pub fn list_candidates<'a>(
         }
     }
     candidates
+}
+
+fn is_external(column: &Column) -> bool {
+    matches!(column.referent().0.as_slice(), [first, .., last] if EXTERNAL.contains(first.as_str()) && is_role(std::slice::from_ref(last)))
+}
+
+/// Returns a parent that the column's name only hints at, so that sampled values must confirm it.
+fn guess_loosely<'a>(
+    nouns: &[(String, &'a Table)],
+    subject: &'a Table,
+    child: &Table,
+    column: &Column,
+) -> Option<&'a Table> {
+    let (words, is_key) = column.referent();
+    let name = words.concat();
+    let is_uid = column.name.eq_ignore_ascii_case("uid") && child.id_column() != Some(column);
+    if is_uid || name == "who" || child.is_made_by(&name) && column.in_unique_index {
+        return Some(subject).filter(|_| child.oid != subject.oid);
+    } else if !is_key || name.len() < 3 {
+        return None;
+    }
+    // `grant_id` in `oauth_codes` refers to `oauth_grants`, and `hook_id` in `hook_tasks` to `webhooks`.
+    let own = child.name_words();
+    let named = nouns.iter().filter(|(noun, table)| {
+        table.schema == child.schema
+            && (*noun == name || noun.ends_with(&name) && own.contains(&name))
+    });
+    let mut ranked = Vec::from_iter(named.map(|(_, table)| {
+        let words = table.name_words();
+        let common = words.iter().zip(&own).take_while(|(a, b)| a == b).count();
+        ((Reverse(common), words.len()), *table)
+    }));
+    ranked.sort_by_key(|(rank, _)| *rank);
+    match ranked[..] {
+        [(first, _), (second, _), ..] if first == second => None,
+        // Any number is in some sequence, so the tables must be related by name too.
+        [((Reverse(0), _), _), ..]
+            if column.class() == TypeClass::Number && !own.contains(&name) =>
+        {
+            None
+        }
+        [(_, table), ..] => Some(table).filter(|table| table.oid != child.oid),
+        [] => None,
+    }
 }
 
 /// Returns a link for each sampled type that names a table. Without rows, it guesses the type of data subjects.

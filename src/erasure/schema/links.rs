@@ -80,6 +80,7 @@ impl<'a> Link<'a> {
         let (role, words) = (self.role(), self.parent.name_words());
         role == words.concat()
             || words.contains(&role)
+            || self.parent.noun().ends_with(&role) && self.child.name_words().first() == Some(&role)
             || self.parent.column_prefix() == Some(&role)
             || role.is_empty() && self.column.unique
             || self
@@ -309,7 +310,15 @@ impl<'a> TableNames<'a> {
             return None;
         }
         let find = |name: String| self.tables.get(&(child.schema.as_str(), name)).copied();
-        let named = (0..words.len()).find_map(|start| find(words.get(start..)?.concat()));
+        // `task_id` in `build_task_steps` refers to `build_tasks`, even if there is a table `tasks`.
+        let own = child.name_words();
+        let container = (words.len() + 1..own.len())
+            .filter_map(|end| own.get(..end))
+            .find(|start| is_key && !words.is_empty() && start.ends_with(&words));
+        let named = container
+            .and_then(|start| find(start.concat()))
+            .filter(|table| table.id_column().is_some())
+            .or_else(|| (0..words.len()).find_map(|start| find(words.get(start..)?.concat())));
         let namesake =
             find(self.subject_noun.clone()).filter(|t| t.bare_name == self.subject.bare_name);
         let subject = namesake.unwrap_or(self.subject);

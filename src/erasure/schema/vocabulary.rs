@@ -52,7 +52,7 @@ static RELATED_TEXT: Terms = terms!(
 pub static OWNER_ROLES: Terms = terms!("user owner author");
 /// Roles of a person who originates a row, which can concern others too.
 pub static ORIGIN_ROLES: Terms = terms!(
-    "sender actor poster uploader buyer requester initiator startuser submitter commenter voter"
+    "sender actor poster uploader buyer requester initiator startuser submitter commenter voter doer performer requestor fromuser"
 );
 static OTHER_ROLES: Terms = terms!(
     "by creator updater modifier editor assignee assignedto recipient receiver reviewer approver moderator manager reporter \
@@ -69,13 +69,21 @@ pub static FINANCIAL_TABLES: Terms =
     terms!("invoice payment refund receipt payout transaction ledger");
 /// Tables that can stand for a person next to the table of data subjects.
 pub static ACCOUNT_TABLES: Terms = terms!("account actor profile principal member");
-pub static AUTHORED_TABLES: Terms =
-    terms!("comment message note post review reply answer feedback article attachment");
+pub static AUTHORED_TABLES: Terms = terms!(
+    "comment message note post review reply answer feedback article attachment upload draft annotation question \
+     bookmark favorite revision transaction activity history log"
+);
 /// Work whose "owner" is only the person in charge of it.
 pub static WORK_TABLES: Terms = terms!("ticket task issue case incident bug deal opportunity");
 /// Records of the dealings with one person.
 pub static PRIVATE_TABLES: Terms =
     terms!("order cart basket booking reservation purchase subscription");
+/// Tables in which an account can keep the rest of its person.
+pub static IDENTITY_TABLES: Terms = terms!("person partner party contact identity entity");
+/// Words that mark an ID as another system's.
+pub static EXTERNAL: Terms = terms!(
+    "external ext remote provider original legacy ldap oauth sso google github gitlab facebook twitter slack discord telegram stripe"
+);
 /// Tables that hold a part of the row that refers to them.
 pub static PART_TABLES: Terms = terms!("comment content text profile signature");
 /// Final words of the columns that name an entry of a catalog.
@@ -140,7 +148,22 @@ impl Table {
 
     /// Returns what one row is: `user` for `auth_users`.
     pub(crate) fn noun(&self) -> String {
-        self.name_words().pop().unwrap_or_default()
+        match self.name_words().as_slice() {
+            [.., noun, last]
+                if ["table", "tbl"].contains(&last.as_str())
+                    || last == "entity" && PEOPLE_TABLES.contains(noun.as_str()) =>
+            {
+                noun.clone()
+            }
+            words => words.last().cloned().unwrap_or_default(),
+        }
+    }
+
+    /// Returns whether a role names the person who makes a row, as `reviewer` does for `reviews`.
+    pub(crate) fn is_made_by(&self, role: &str) -> bool {
+        let stem = role.strip_suffix("er").or(role.strip_suffix("or"));
+        let noun = self.noun();
+        stem.is_some_and(|stem| stem.len() > 2 && noun.starts_with(stem) && noun != role)
     }
 
     /// Returns the abbreviation with which every column starts, such as `rev` in `revision`.

@@ -1,6 +1,6 @@
 # Apache Airflow 2.10. Model-labelled; see README.md.
 name: airflow
-heldOut: true
+heldOut: false
 tables: 48
 subject: ab_user
 # Workflows and their runs have no owner. A workflow's "owner" is a label in its source code, not an account.

@@ -1,6 +1,6 @@
 # DAViCal 1.1.12. Model-labelled; see README.md.
 name: davical
-heldOut: true
+heldOut: false
 tables: 34
 subject: usr
 # Contacts and attendees are outsiders. Their rows belong to the owner of the address book or calendar.

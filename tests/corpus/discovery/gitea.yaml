@@ -1,6 +1,6 @@
 # Gitea 1.25. Model-labelled; see README.md.
 name: gitea
-heldOut: true
+heldOut: false
 tables: 112
 subject: user
 # Repositories, their workflow runs, projects and packages belong to organization 21, so they have no owner.

@@ -234,3 +234,34 @@ async fn update_erases_nothing_that_is_accepted_or_belongs_to_retained_rows() {
     );
     app.discover("--check -", &updated).unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn draft_follows_the_accounts_person_and_spares_rows_of_other_owners() {
+    let schema = "CREATE TABLE person (id int PRIMARY KEY, name text);
+        CREATE TABLE users (id int PRIMARY KEY, person_id int NOT NULL UNIQUE REFERENCES person (id), password text);
+        CREATE TABLE folder (id int PRIMARY KEY, person_id int NOT NULL REFERENCES person (id), name text);
+        CREATE TABLE shortcut (id int PRIMARY KEY, source_id int NOT NULL REFERENCES folder (id), link_owner_id int NOT NULL REFERENCES person (id), name text);
+        CREATE TABLE chat (id int PRIMARY KEY, telegram_user_id int NOT NULL, name text);
+        INSERT INTO person VALUES (1, 'other'), (2, 'own'); INSERT INTO users VALUES (1, 2, 'a'), (2, 1, 'b');
+        INSERT INTO folder SELECT id, id, name FROM person; INSERT INTO shortcut SELECT id, 3 - id, id, name FROM person;
+        INSERT INTO chat VALUES (1, 1, 'other')";
+    for app in SqlFixture::both(schema).await {
+        let draft = app.discover("--subject users --accept-all", "").unwrap();
+        app.discover("--check -", &draft).unwrap();
+        erase_ok(
+            &*app.connector(&app.target(&to_settings(&draft).to_string()).0),
+            &[identifiers(&[("userId", "1")])],
+        )
+        .await;
+        for table in ["person", "folder", "shortcut", "chat"] {
+            assert_eq!(
+                app.query_value(&format!(
+                    "SELECT concat(count(name), max(name)) FROM {table}"
+                ))
+                .await,
+                "1other",
+                "{table}: {draft}"
+            );
+        }
+    }
+}
