@@ -7,6 +7,7 @@ use crate::connector::Connector;
 use crate::coverage::merge_omissions;
 use crate::guards::TargetVersion;
 use crate::reach::{BoundRules, Reach};
+use crate::rule_graph::TableRule;
 use crate::schema::{Schema, TypeClass};
 use crate::{data_map, guessed_omissions};
 use domicile_api::rights_targets::{Resolution, RulesFile, TableErasure};
@@ -172,13 +173,28 @@ fn check_schema(
 
 /// Reports the joins without a foreign key that PostgreSQL has no operator for. The MySQL connector checks its own.
 fn check_join_types(reach: &Reach<'_>) -> Option<Finding> {
-    reach.graph.rules.iter().filter(|listed| !reach.schema.is_mysql && listed.rule.json_path.is_none()).find_map(|listed| {
-let (column, parent) = listed.rule.follow.iter().find(|(column, _)| !reach.graph.is_foreign_key_column(listed.table, column))?;
-let (table, parent) = (reach.schema.find_table(&listed.rule.table).filter(|t| t.oid == listed.table)?, reach.schema.find_table(parent)?);
-let (column, key) = (table.column(column)?, parent.column(reach.graph.parent_key(listed.rule, parent.oid)?.first()?)?);
-let detail = format!("{}.{} is of type {}, and cannot refer to {}.{} of type {}: set parentKey or jsonPath, or use `where`", table.name, column.name, column.type_name, parent.name, key.name, key.type_name);
-(column.class() != key.class() && column.class() != TypeClass::Other).then(|| Finding::new(Severity::Blocking, detail))
-})
+    let (schema, graph) = (reach.schema, &reach.graph);
+    let check = |&TableRule { rule, table: oid }: &TableRule<'_>| {
+        let (column, parent) = rule
+            .follow
+            .iter()
+            .find(|(column, _)| !graph.is_foreign_key_column(oid, column))?;
+        let table = schema.find_table(&rule.table).filter(|t| t.oid == oid)?;
+        let (column, parent) = (table.column(column)?, schema.find_table(parent)?);
+        let key = parent.column(graph.parent_key(rule, parent.oid)?.first()?)?;
+        let detail = format!(
+            "{}.{} is of type {}, and cannot refer to {}.{} of type {}: \
+             set parentKey or jsonPath, or use `where`",
+            table.name, column.name, column.type_name, parent.name, key.name, key.type_name
+        );
+        (column.class() != key.class() && column.class() != TypeClass::Other)
+            .then(|| Finding::new(Severity::Blocking, detail))
+    };
+    graph
+        .rules
+        .iter()
+        .filter(|listed| !schema.is_mysql && listed.rule.json_path.is_none())
+        .find_map(check)
 }
 
 fn summarize_excess(findings: &mut Vec<Finding>) {

@@ -5,7 +5,7 @@ use crate::coverage::{follow_remedy, format_key_map};
 use crate::reach::Reach;
 use crate::rule_graph::ForeignKey;
 use crate::schema::links::{Link, LinkSource, Links};
-use crate::schema::{Column, Table};
+use crate::schema::{Column, Table, TypeClass};
 
 pub struct Gap<'a> {
     pub table: &'a Table,
@@ -36,6 +36,7 @@ pub fn list_gaps<'a>(reach: &Reach<'a>) -> Vec<Gap<'a>> {
         .map(|subject| Links::new(reach.schema, subject))
         .unwrap_or_default();
     let names = reach.identifier_names();
+    let loses_user_names = loses_user_names(reach);
     let mut gaps = Vec::new();
     for table in &reach.schema.tables {
         let mut add = |columns, kind, blocks_erasure| {
@@ -58,7 +59,17 @@ pub fn list_gaps<'a>(reach: &Reach<'a>) -> Vec<Gap<'a>> {
                     }),
                 )
             };
-            add(&[], GapKind::Table, guessed.iter().any(is_lost));
+            let is_linked = links
+                .outgoing(table.oid)
+                .iter()
+                .any(|link| link.is_joinable() && reach.has_subject_rows(link.parent.oid));
+            let may_name_user =
+                loses_user_names && !is_linked && table.columns.iter().any(may_hold_user_name);
+            add(
+                &[],
+                GapKind::Table,
+                may_name_user || guessed.iter().any(is_lost),
+            );
             for column in table.columns.iter().filter(|c| {
                 !reach.is_searched(table, &c.name)
                     && !reach.graph.is_foreign_key_column(table.oid, &c.name)
@@ -68,7 +79,7 @@ pub fn list_gaps<'a>(reach: &Reach<'a>) -> Vec<Gap<'a>> {
                     add(
                         std::slice::from_ref(&column.name),
                         GapKind::SuspectColumn,
-                        link.is_some_and(is_lost),
+                        may_name_user && may_hold_user_name(column) || link.is_some_and(is_lost),
                     );
                 }
             }
@@ -113,6 +124,25 @@ pub fn list_gaps<'a>(reach: &Reach<'a>) -> Vec<Gap<'a>> {
         }
     }
     gaps
+}
+
+/// Returns whether an erasure removes a unique text of the account that a later rule could need as its `parentKey`.
+fn loses_user_names(reach: &Reach<'_>) -> bool {
+    reach.subject_table().is_some_and(|table| {
+        let mut names = table.columns.iter().filter(|c| {
+            c.unique && c.class() == TypeClass::Text && !c.is_email() && !c.is_secret()
+        });
+        names.any(|c| !reach.keeps_key(table.oid, std::slice::from_ref(&c.name)))
+    })
+}
+
+fn may_hold_user_name(column: &Column) -> bool {
+    column.class() == TypeClass::Text
+        && (column.names_owner()
+            || !(column.is_label()
+                || column.is_metadata()
+                || column.is_free_text()
+                || column.is_email()))
 }
 
 /// Returns whether an erasure removes the way along a foreign key, from either end.

@@ -225,3 +225,17 @@ async fn none_for_a_table_hides_no_personal_column_or_link_that_a_migration_adds
         "lookup_*=NobodyInIt users.linkedin=KeptKnowingly users.nhs versions.cart_id! versions.phone zz9=PossibleData"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erasure_waits_while_an_unmapped_table_may_hold_user_names() {
+    let schema = "CREATE TABLE users (id int PRIMARY KEY, handle varchar(9) UNIQUE); CREATE TABLE edit (who varchar(9));
+        CREATE TABLE visit (user_id int, path text); CREATE TABLE country (name text)";
+    for fixture in SqlFixture::both(schema).await {
+        assert_eq!(
+            fixture
+                .findings("{erase: [{table: users, where: {id: userId}}], dataMap: []}")
+                .await,
+            "country edit! visit"
+        );
+    }
+}

@@ -64,3 +64,14 @@ async fn parent_key_spares_empty_references_and_rows_with_another_owner() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn parent_key_is_refused_if_the_child_ignores_case() {
+    let app = SqlFixture::postgresql("CREATE COLLATION any_case (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+        CREATE TABLE users (id int PRIMARY KEY, name text UNIQUE); CREATE TABLE edit (who text COLLATE any_case)").await;
+    let findings = app.findings("erase: [{table: users, where: {id: userId}}, {table: edit, follow: {who: users}, parentKey: name}]").await;
+    assert!(
+        findings.contains("edit.who has another collation"),
+        "{findings}"
+    );
+}
