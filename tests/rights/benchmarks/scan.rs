@@ -1,12 +1,12 @@
 //! The case `scan` of `make bench-rights`: what a worker's content scan finds, its speed relative to `COPY`, and its memory.
 
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use domicile::ledger::encryption::Keyring;
 use domicile::requests::content_scan::{ScanState, ScanStatus};
-use domicile::shared::postgres::PgConnector;
 use domicile_test_support::bench_results::{BenchResult, format_table};
-use futures::TryStreamExt as _;
+use tokio::process::Command;
 
 use super::{env_or, write_results};
 use crate::connectors::sql_fixture::SqlFixture;
@@ -77,24 +77,14 @@ async fn grow(app: &SqlFixture, mebibytes: u32) {
     }
 }
 
-/// Returns the seconds that `COPY` takes to deliver the scanned columns over the worker's kind of connection.
+/// Returns the seconds that `psql` takes to copy the scanned columns, over TLS like the worker.
 async fn measure_copy(app: &SqlFixture) -> f64 {
-    let session = PgConnector::from_url(&app.url(), Some(app.ca().as_bytes()), "copy")
-        .unwrap()
-        .connect_primary(Duration::from_secs(10))
-        .await
-        .unwrap();
+    let mut psql = Command::new("psql");
+    psql.arg(format!("{}?sslmode=require", app.url()))
+        .args(["-Xc", "COPY customer TO STDOUT; COPY event TO STDOUT"])
+        .stdout(Stdio::null());
     let started_at = Instant::now();
-    for table in ["customer", "event"] {
-        session
-            .client
-            .copy_out(&format!("COPY {table} TO STDOUT"))
-            .await
-            .unwrap()
-            .try_for_each(async |_| Ok(()))
-            .await
-            .unwrap();
-    }
+    assert!(psql.status().await.unwrap().success());
     started_at.elapsed().as_secs_f64()
 }
 
