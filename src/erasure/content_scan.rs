@@ -328,13 +328,16 @@ impl<'a> Scan<'a> {
     async fn read_tables(&mut self) -> Result<(), TargetError> {
         let reach = self.planner.reach;
         // The rows of a foreign table are on another server, which may be in any region.
-        let tables = Vec::from_iter(
-            reach
-                .schema
-                .tables
-                .iter()
-                .filter(|table| table.kind != TableKind::Foreign),
-        );
+        let (foreign, tables): (Vec<_>, Vec<_>) = reach
+            .schema
+            .tables
+            .iter()
+            .partition(|table| table.kind == TableKind::Foreign);
+        for table in foreign {
+            if !self.planner.is_declared(table) {
+                self.mark_unread(table, format!("the foreign table {} was not read: scan its server as a target, and declare the table in dataMap", table.name));
+            }
+        }
         self.state.progress.tables = tables.len();
         for (index, table) in tables.into_iter().enumerate() {
             let position = (table.schema.clone(), table.bare_name.clone());
@@ -405,7 +408,7 @@ impl<'a> Scan<'a> {
         self.state.progress.bytes += matches.bytes;
         if matches.is_truncated {
             self.limit(format!(
-                "{} has values over 4 MiB, or too many matches, so it was searched in part",
+                "{} has very large values or too many matches, so it was searched in part",
                 table.name
             ));
         }

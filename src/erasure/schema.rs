@@ -149,12 +149,11 @@ impl Column {
         }
     }
 
-    /// Returns whether the values are text or JSON, or arrays or records that may contain those.
+    /// Returns whether the values are text, bytes or JSON, or arrays or records that may contain those.
     pub(crate) fn holds_text(&self) -> bool {
-        const OTHER_TYPES: [&str; 17] = [
+        const OTHER_TYPES: [&str; 16] = [
             "bit",
             "bool",
-            "bytea",
             "enum",
             "float",
             "geography",

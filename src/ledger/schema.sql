@@ -148,8 +148,7 @@ CREATE TABLE ledger.content_scan (
     finished_at timestamp with time zone,
     -- The final progress of the last finished scan.
     result jsonb,
-    PRIMARY KEY (target),
-    FOREIGN KEY (target) REFERENCES ledger.target(name) ON DELETE CASCADE
+    PRIMARY KEY (target)
 );
 
 CREATE TABLE ledger.data_map (

@@ -123,6 +123,7 @@ struct RequestPage {
     awaits_exception_review: bool,
     exception_targets: Vec<String>,
     can_finish_with_omissions: bool,
+    has_no_match: bool,
     /// The encoded version of the request, by which a form from an outdated page is rejected.
     version: String,
     task_position: Option<String>,
@@ -361,6 +362,7 @@ fn build_page(
         on_legal_hold: view.waiting_for == Some(WaitingFor::Hold),
         awaits_exception_review: view.waiting_for == Some(WaitingFor::Exception),
         can_finish_with_omissions: user.permissions.approve && view.held,
+        has_no_match: !view.steps.iter().any(|step| step.has_found_data()),
         exception_targets: if user.permissions.approve && !decided_original {
             eligible_targets(&view)
         } else {

@@ -193,8 +193,7 @@ impl<'a> Planner<'a> {
         let is_key = self.reach.is_searched(table, name)
             || self.reach.graph.is_foreign_key_column(table.oid, name)
             || table.id_column() == Some(column);
-        let is_text =
-            column.holds_text() || self.reach.schema.is_mysql && column.type_name == "bytea";
+        let is_text = column.holds_text();
         let kinds = Vec::from_iter(self.names.keys().copied().filter(|kind| match kind {
             TokenKind::Uuid => !is_key && (is_text || column.class() == TypeClass::Uuid),
             TokenKind::Email | TokenKind::Phone => is_text,
@@ -207,6 +206,15 @@ impl<'a> Planner<'a> {
             identifier,
             declared,
         })
+    }
+
+    /// Returns whether the data map or an accepted omission accounts for a table.
+    pub fn is_declared(&self, table: &Table) -> bool {
+        self.declarations.of_table(table).is_some()
+            || self
+                .accepted
+                .iter()
+                .any(|a| a.omission == self.reach.name(table))
     }
 
     /// An accepted omission counts like an entry of the data map.

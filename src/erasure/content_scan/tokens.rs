@@ -35,9 +35,25 @@ pub fn extract(text: &str, kinds: &[TokenKind], mut visit: impl FnMut(TokenKind,
     }
 }
 
+/// Decodes PostgreSQL's text form of a `bytea`, or of an array of them.
+fn decode_bytea(text: &str) -> Option<String> {
+    let elements = text
+        .strip_prefix("\\x")
+        .or_else(|| text.strip_prefix(r#"{"\\x"#))?;
+    let mut bytes = Vec::with_capacity(elements.len() / 2);
+    for digits in elements
+        .split(['\\', 'x', '"', ',', '}'])
+        .filter(|digits| *digits != "NULL")
+    {
+        bytes.extend(hex::decode(digits).ok()?);
+        bytes.push(b'\n');
+    }
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
 /// Decodes the escapes of JSON, at any depth of nesting, and those of URLs that occur in addresses.
 fn unescape(text: &str) -> Cow<'_, str> {
-    let mut text = Cow::Borrowed(text);
+    let mut text = decode_bytea(text).map_or(Cow::Borrowed(text), Cow::Owned);
     if memchr(b'%', text.as_bytes()).is_some() && text.contains("%40") {
         text = text
             .replace("%40", "@")
@@ -169,6 +185,11 @@ mod tests {
                 "a@x.de|b@x.de|c+1@x.de",
             ),
             ("请联系li@x.cn谢谢", "li@x.cn"),
+            (r"\xff006140782e646500", "a@x.de"),
+            (
+                r#"{"\\x6140782e6465",NULL,"\\x6240782e6465"}"#,
+                "a@x.de|b@x.de",
+            ),
             (
                 "user-0190A1B2-c3d4-7e5f-8a6b-7c8d9e0f1a2b.png",
                 "0190A1B2-c3d4-7e5f-8a6b-7c8d9e0f1a2b",

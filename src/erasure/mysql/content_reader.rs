@@ -15,7 +15,8 @@ use crate::bisection::ConnectorError;
 use crate::content_scan::reader::{ContentReader, MAX_VALUE_CHARS, RangeEnd, RowRange, RowVisitor};
 use crate::credentials::{read_secret, read_target_ca, scan_url_file};
 use crate::schema::{Column, TypeClass};
-use domicile_shared::target_error::TargetError;
+use domicile_api::rights_targets::files;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 const ROWS_PER_PAGE: u64 = 16;
 const BINARY_CHARSET: u16 = 63;
@@ -35,6 +36,20 @@ impl MySqlConnector {
         }
         let mut connection =
             MySqlConnection::open(&login, &self.limits, "domicile-content-scan").await?;
+        if self.login.address.is_none() && scan_url_file(dir) == files::SCAN_URL {
+            let mut target =
+                MySqlConnection::open(&self.login, &self.limits, "domicile-content-scan").await?;
+            let (own, expected) =
+                futures::try_join!(connection.server_variables(), target.server_variables())
+                    .map_err(|error| error.failure)?;
+            // Without further privileges, only `read_only` tells a replica from another installation.
+            if own.id() != expected.id() && own.ensure_primary().is_ok() {
+                return Err(TargetError::new(
+                    FailureReason::Refused,
+                    "contentScan.urlFrom leads to another writable server: use the target's server, or a replica of it with read_only on",
+                ));
+            }
+        }
         for sql in [
             "SET SESSION TRANSACTION READ ONLY",
             "SET SESSION lock_wait_timeout = 2",

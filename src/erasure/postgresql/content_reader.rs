@@ -226,7 +226,7 @@ impl ContentReader for PageReader {
     /// below 16 KiB cannot decompress to more than the limit.
     fn text_sql(&self, column: &Column) -> String {
         let name = format!("t0.{}", quote_ident(&column.name));
-        if column.max_length.is_some() || !column.holds_text() && column.type_name != "bytea" {
+        if column.max_length.is_some() || !column.holds_text() {
             return name;
         }
         let text = if column.type_name == "text" {

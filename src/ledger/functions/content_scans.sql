@@ -1,5 +1,33 @@
 -- Schedules content scans, and keeps their findings. One worker at a time scans a target, under a lease of one minute.
 
+-- Returns whether two targets, current or removed, lead to the same system.
+CREATE OR REPLACE FUNCTION ledger.is_same_system(one text, other text) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT one = other OR EXISTS (SELECT FROM ledger.target_system a JOIN ledger.target_system b USING (identity) WHERE (a.target, b.target) = (one, other))
+$$;
+
+-- Moves the findings of removed targets to a target for the same system, so that a rename resolves none. Until there is
+-- one, they stay without their row keys.
+CREATE OR REPLACE FUNCTION ledger.inherit_scan_findings() RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    removed text;
+    heir text;
+BEGIN
+    FOR removed IN SELECT s.target FROM ledger.content_scan s WHERE ledger.is_retired_target(s.target) ORDER BY 1 LOOP
+        UPDATE ledger.content_scan s SET checkpoint = NULL, lease = NULL WHERE s.target = removed AND s.lease IS NOT NULL;
+        UPDATE ledger.scan_finding f SET row_keys = '' WHERE f.target = removed AND f.row_keys <> '';
+        SELECT t.name INTO heir FROM ledger.target t WHERE ledger.is_same_system(t.name, removed) ORDER BY t.rules_changed_at DESC LIMIT 1;
+        CONTINUE WHEN heir IS NULL;
+        INSERT INTO ledger.content_scan (target, requested) VALUES (heir, true) ON CONFLICT (target) DO UPDATE SET requested = true;
+        INSERT INTO ledger.scan_finding SELECT heir, kind, table_name, column_name, row_count, requests, fingerprint, row_keys, dismissed_by
+        FROM ledger.scan_finding f WHERE f.target = removed ON CONFLICT DO NOTHING;
+        DELETE FROM ledger.content_scan s WHERE s.target = removed;
+        PERFORM ledger.rebuild_omissions();
+    END LOOP;
+END
+$$;
+
 -- Asks for a scan of each of these targets. One that has already started begins again, so that the result includes
 -- every change before this call.
 CREATE OR REPLACE FUNCTION staff.request_scans(targets text[], actor text) RETURNS void
@@ -12,7 +40,7 @@ BEGIN
 END
 $$;
 
--- Leases a target's scan if one is unfinished, requested or scheduled, or if new rules may have resolved its findings.
+-- Leases a target's scan if one is unfinished, requested or scheduled, or if it has new rules and a schedule or findings.
 -- Returns no row otherwise. `digest` identifies the caller's rules, and `scheduled_at` is the schedule's last occurrence.
 CREATE OR REPLACE FUNCTION worker.claim_scan(target_name text, digest text, scheduled_at timestamptz, new_lease uuid)
 RETURNS TABLE (started_at timestamptz, checkpoint bytea, complete_since timestamptz, key_fingerprint bytea)
@@ -32,7 +60,7 @@ BEGIN
     FROM ledger.suppression_state list
     WHERE s.target = target_name AND (s.lease_until > now()) IS NOT TRUE
       AND (s.progress IS NOT NULL OR s.requested OR scheduled_at BETWEEN coalesce(s.started_at, '-infinity') AND now()
-           OR s.rules <> digest AND EXISTS (SELECT FROM ledger.scan_finding f WHERE f.target = target_name))
+           OR s.rules <> digest AND (scheduled_at IS NOT NULL OR EXISTS (SELECT FROM ledger.scan_finding f WHERE f.target = target_name)))
     RETURNING s.started_at, s.checkpoint, list.complete_since, list.key_fingerprint;
 END
 $$;
@@ -59,7 +87,8 @@ DECLARE target_name text;
 BEGIN
     PERFORM ledger.require_quorum_commit();
     UPDATE ledger.content_scan s
-    SET result = final_progress, finished_at = now(), lease = NULL, lease_until = NULL, progress = NULL, checkpoint = NULL, error = NULL
+    SET result = final_progress || jsonb_build_object('rules', s.rules),
+        finished_at = now(), lease = NULL, lease_until = NULL, progress = NULL, checkpoint = NULL, error = NULL
     WHERE s.lease = held_lease RETURNING s.target INTO target_name;
     IF NOT FOUND THEN
         RETURN;
@@ -106,7 +135,7 @@ BEGIN
 END
 $$;
 
--- Returns the latest erasure of each of these hashes, unless an exception has kept its data at the target.
+-- Returns the latest erasure of each of these hashes, unless an exception has kept its data in the target's system.
 CREATE OR REPLACE FUNCTION worker.confirm_erasures(target_name text, hashes bytea[]) RETURNS TABLE (hash bytea, request uuid, erased_at timestamptz)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
     SELECT given.hash, latest.request, latest.at FROM unnest(hashes) AS given (hash) CROSS JOIN LATERAL (
@@ -117,21 +146,24 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET e
         UNION ALL
         SELECT e.request, e.erased_at FROM ledger.erased e WHERE e.hash = given.hash
         ORDER BY at DESC LIMIT 1) latest
-    WHERE (SELECT c.steps @> jsonb_build_array(jsonb_build_object('target', target_name, 'outcome', jsonb_build_object('outcome', 'excepted')))
-           FROM ledger.closed c WHERE c.id = latest.request) IS NOT TRUE
+    WHERE NOT EXISTS (SELECT FROM ledger.closed c, jsonb_array_elements(c.steps) AS j (step)
+                      WHERE c.id = latest.request AND j.step @> '{"outcome": {"outcome": "excepted"}}'
+                        AND ledger.is_same_system(j.step ->> 'target', target_name) OFFSET 0)
 $$;
 
 -- Returns the state, the last result and the findings of each target's scans.
 CREATE OR REPLACE FUNCTION shared.content_scans() RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(jsonb_agg(jsonb_build_object(
-        'target', s.target, 'error', s.error, 'current', s.progress, 'last', s.result, 'finishedAt', s.finished_at,
+        'target', s.target, 'error', s.error, 'current', s.progress, 'finishedAt', s.finished_at,
+        'last', CASE s.result ->> 'rules' WHEN t.rules THEN s.result
+                ELSE jsonb_insert(s.result, '{limitations,0}', '"the target''s rules or store have changed since: scan again"') END,
         'state', CASE WHEN s.error IS NOT NULL THEN 'failed' WHEN s.lease_until > now() THEN 'running'
                       WHEN s.requested OR s.progress IS NOT NULL THEN 'pending' ELSE 'idle' END,
         'findings', ARRAY(SELECT jsonb_build_object('kind', f.kind, 'table', f.table_name, 'column', f.column_name, 'rows', f.row_count,
                                                     'requests', f.requests, 'fingerprint', f.fingerprint, 'dismissedBy', f.dismissed_by)
                           FROM ledger.scan_finding f WHERE f.target = s.target ORDER BY f.kind, f.table_name, f.column_name)) ORDER BY s.target), '[]')
-    FROM ledger.content_scan s
+    FROM ledger.content_scan s JOIN ledger.target t ON t.name = s.target
 $$;
 
 -- Records that `actor` has viewed (`scan-rows`) or dismissed (`scan-dismiss`) a finding about erased data subjects, and

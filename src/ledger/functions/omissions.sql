@@ -113,6 +113,8 @@ BEGIN
     IF digest IS NOT NULL AND NOT EXISTS (SELECT FROM ledger.target t WHERE t.name = target_name AND t.rules = digest) THEN
         RETURN false;
     END IF;
+    -- By now, the target is published and its system is known.
+    PERFORM ledger.inherit_scan_findings();
     INSERT INTO ledger.finding AS f (target, region, findings) VALUES (target_name, report_findings.region, new_findings)
     ON CONFLICT (target, region) DO UPDATE
     SET scanned_at = now(),
@@ -223,6 +225,7 @@ BEGIN
     PERFORM FROM ledger.request r WHERE r.id = request_id AND r.blocked_by_omission FOR UPDATE;
     IF FOUND THEN
         PERFORM ledger.complete_requests(ARRAY[request_id], despite_omissions => true);
+        UPDATE ledger.closed c SET decision = jsonb_build_object('by', actor, 'at', now()) WHERE c.id = request_id AND c.state = 'nobody-found';
         PERFORM ledger.append_audit_entry(request_id, actor, '{"act": "finish-with-omissions"}');
     END IF;
 END

@@ -40,6 +40,7 @@ BEGIN
     WHERE (stored.regions, stored.queue, stored.rules) IS DISTINCT FROM (excluded.regions, excluded.queue, excluded.rules);
     DELETE FROM ledger.finding f
     WHERE NOT EXISTS (SELECT FROM ledger.target t WHERE t.name = f.target AND t.regions @> ARRAY[f.region]);
+    PERFORM ledger.inherit_scan_findings();
 END
 $$;
 

@@ -44,7 +44,8 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
                 SELECT least(count(*), max_count) FROM ledger.list_tasks(ARRAY[kinds.task], '-infinity', '00000000-0000-0000-0000-000000000000', max_count)))
             FROM unnest(ARRAY['approve', 'nobody-found', 'carry-out', 'hand-over', 'file-again', 'acknowledge', 'respond', 'on-hold', 'manual']) kinds (task)),
         'due_holds', ledger.count_due_holds(),
-        'scan_findings', ARRAY(SELECT DISTINCT f.target FROM ledger.scan_finding f WHERE f.kind = 'erased-subjects' AND f.dismissed_by IS NULL ORDER BY 1),
+        'scan_findings', ARRAY(SELECT DISTINCT f.target FROM ledger.scan_finding f JOIN ledger.target t ON t.name = f.target
+                               WHERE f.kind = 'erased-subjects' AND f.dismissed_by IS NULL ORDER BY 1),
         'undecided_holds', ARRAY(SELECT h.id FROM ledger.legal_hold h WHERE h.awaits_decision ORDER BY h.released_at LIMIT max_rows),
         'manual_tasks', ledger.count_tasks(max_count),
         'troubles', ledger.list_blockers(max_count))

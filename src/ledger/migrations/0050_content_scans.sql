@@ -1,5 +1,5 @@
 CREATE TABLE ledger.content_scan (
-    target text PRIMARY KEY REFERENCES ledger.target ON DELETE CASCADE,
+    target text PRIMARY KEY,
     requested boolean NOT NULL DEFAULT false,
     started_at timestamptz,
     rules text,

@@ -1,5 +1,6 @@
 //! Tests what the content scan finds, what it excuses, and how it reports its own gaps.
 
+use domicile::api::rights_targets::files;
 use serde_json::json;
 
 use super::deployment::{Deployment, spawn_worker};
@@ -205,4 +206,80 @@ async fn rule_for_a_json_field_covers_only_the_rows_that_have_it() {
         shop.wait_for_state(&id, "in-review").await.unwrap();
         assert_eq!(app.query_value("SELECT sum(id) FROM event").await, "7");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scan_reads_bytes_and_reports_a_foreign_table() {
+    let app = SqlFixture::postgresql(SHOP).await;
+    let mut shop = Deployment::start(&app, RULES).await;
+    shop.erase(json!({"email": "eva@example.com"}))
+        .await
+        .unwrap();
+    app.execute(r"CREATE TABLE job (args bytea); INSERT INTO job VALUES ('\200\017eva@example.com\000');
+        CREATE FOREIGN DATA WRAPPER crm; CREATE SERVER crm FOREIGN DATA WRAPPER crm; CREATE FOREIGN TABLE lead (email text) SERVER crm").await;
+    let status = shop.scan().await;
+    assert_eq!(status.findings[0].column, "args");
+    assert!(
+        status.shortfall().unwrap().contains("foreign table lead"),
+        "{status:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scan_refuses_another_server_until_it_is_the_target() {
+    let (apps, others) = tokio::join!(
+        SqlFixture::both(SHOP),
+        SqlFixture::both("CREATE TABLE earlier (id int)")
+    );
+    others[1].execute("SET GLOBAL server_id = 77").await;
+    for (app, other) in apps.iter().zip(&others) {
+        other.execute(&format!("{SHOP}; {IMPORT}")).await;
+        let mut shop = Deployment::start(app, RULES).await;
+        let credentials = shop.ledger.path("shop");
+        std::fs::write(credentials.join("ca.crt"), [app.ca(), other.ca()].concat()).unwrap();
+        std::fs::write(credentials.join(files::SCAN_URL), other.url()).unwrap();
+        let error = shop.scan().await.error.unwrap();
+        assert!(error.contains("leads to another"), "{error}");
+        std::fs::remove_file(credentials.join(files::SCAN_URL)).unwrap();
+        assert_eq!(shop.scan_findings().await, NOTHING);
+
+        // The tests' PostgreSQL servers are copies of one, so they have the same identity.
+        if matches!(app, SqlFixture::PostgreSql(_)) {
+            continue;
+        }
+        std::fs::write(credentials.join(files::URL), other.url()).unwrap();
+        shop.worker = spawn_worker(&shop.ledger);
+        shop.wait_for_row("SELECT FROM ledger.scan_finding").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_rules_outdate_a_scan_and_a_rename_keeps_its_findings() {
+    let app = SqlFixture::postgresql(SHOP).await;
+    let mut shop = Deployment::start(&app, RULES).await;
+    assert_eq!(shop.scan_findings().await, NOTHING);
+    shop.change(&app, &RULES.replace("Retained", "None"));
+    wait_until("the scan is outdated", async || {
+        shop.scan_status().await.shortfall().is_some()
+    })
+    .await;
+    assert_eq!(
+        shop.scan_findings().await,
+        ["UncoveredIdentifiers invoice.recipient 2"]
+    );
+
+    // Without `contentScan`, no new scan can bring the finding back.
+    let mut renamed = json!(shop.workflow);
+    renamed["revision"] = json!(9);
+    renamed["resolve"]["target"] = json!("store");
+    json_patch::merge(
+        &mut renamed["targets"][0],
+        &json!({"name": "store", "system": {"contentScan": null}}),
+    );
+    std::os::unix::fs::symlink("shop", shop.ledger.path("store")).unwrap();
+    std::fs::write(shop.ledger.path("workflow.json"), renamed.to_string()).unwrap();
+    shop.wait_for_row(
+        "SELECT FROM ledger.all_findings() WHERE target = 'store' AND findings::text ~ 'content scan'",
+    )
+    .await;
 }

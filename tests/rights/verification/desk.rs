@@ -135,7 +135,7 @@ async fn staff_can_finish_a_request_with_its_omissions_stated() {
     assert!(
         shop.page(&format!("/requests/{id}"))
             .await
-            .contains(&action)
+            .contains(&format!("{action}\"><button>Finish and"))
     );
     assert_eq!(shop.post(&action, "").await.status, 303);
     let request = shop
@@ -147,4 +147,15 @@ async fn staff_can_finish_a_request_with_its_omissions_stated() {
         request.contains("widget") && request.contains("not-covered"),
         "{request}"
     );
+
+    let id = shop.submit(json!({"customerId": "9"})).await;
+    shop.wait_for_state(&id, "in-review").await.unwrap();
+    assert!(
+        shop.page(&format!("/requests/{id}"))
+            .await
+            .contains("Close with no match and")
+    );
+    shop.post(&format!("/requests/{id}/omissions"), "").await;
+    shop.wait_for_row("SELECT FROM ledger.closed WHERE state = 'nobody-found' AND decision ? 'by'")
+        .await;
 }
