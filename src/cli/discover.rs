@@ -48,9 +48,13 @@ pub struct DiscoverCommand {
     )]
     update: Option<PathBuf>,
 
-    /// Write the proposed answer to every question as active YAML instead of a comment. Review the result: a wrong rule erases other people's data.
+    /// Write every proposed answer as active YAML instead of a comment. Review the result: a wrong rule erases other people's data.
     #[arg(long, conflicts_with_all = ["check", "dry_run"])]
     accept_all: bool,
+
+    /// Column that leads to the owner of a table's rows, or `none` if they belong to no data subject. Answers or corrects a draft. Can be repeated.
+    #[arg(long, value_name = "TABLE=COLUMN", conflicts_with = "manifests")]
+    owner: Vec<String>,
 
     /// Read the first rows of each table to find links and personal data. The rows reach this machine, so it must be in a permitted region.
     #[arg(long, conflicts_with_all = ["check", "dry_run"])]
@@ -121,6 +125,7 @@ impl DiscoverCommand {
             subject: self.subject.as_deref(),
             existing: target.map(|target| (target.context(), &target.identifiers[..])),
             accepts_all: self.accept_all,
+            owners: &self.owner,
             samples_rows: self.sample,
         };
         database

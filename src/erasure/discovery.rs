@@ -4,7 +4,7 @@
 //! user accepts all proposals. The others are answers to questions, which the draft comments out under `DECIDE`.
 //!
 //! - `subject`, `sample`, `column_profile`, `value_links`: gather the `evidence`. Only `sample` performs I/O.
-//! - `ownership`, `certainty`: whose rows a table holds, and whether keys prove it
+//! - `ownership`, `certainty`, `open_questions`: whose rows a table holds, and whether keys prove it or the user must say
 //! - `planner`, `anonymization`, `map_entries`, `account_lookup`, `existing_rules`: the proposals
 //! - `topics`, `yaml`: group and format them
 
@@ -15,6 +15,7 @@ mod column_profile;
 mod evidence;
 mod existing_rules;
 mod map_entries;
+mod open_questions;
 mod ownership;
 mod planner;
 mod sample;
@@ -56,6 +57,8 @@ pub struct DraftOptions<'a> {
     pub existing: Option<(TargetContext<'a>, &'a [String])>,
     /// The names of that target's accepted omissions.
     pub accepted: &'a [String],
+    /// The user's answers, as `TABLE=COLUMN` or `TABLE=none`.
+    pub owners: &'a [String],
     pub accepts_all: bool,
     /// Off by default, because the caller may be outside the data's permitted regions.
     pub samples_rows: bool,
@@ -88,7 +91,7 @@ pub struct Proposal<T> {
 impl Draft {
     #[must_use]
     pub fn is_active(&self, topic: Topic) -> bool {
-        self.accepts_all || !topic.is_question()
+        self.accepts_all && topic != Topic::Owners || !topic.is_question()
     }
 
     /// Returns the active rules.
@@ -206,7 +209,9 @@ fn plan(
         |oid| existing.reach.retained.has_own_rows(oid) && oid != evidence.subject.table.oid;
     let erased = existing
         .select_tables(|table| existing.reach.graph.has_own_rows(table.oid) && !is_kept(table.oid));
-    let ownership = Ownership::new(evidence, &erased, &decided);
+    let stated = open_questions::parse_answers(evidence.schema, options.owners)?;
+    let ownership = Ownership::new(evidence, &erased, &decided, stated);
+    ownership.check_stated()?;
     let deleted = existing.select_tables(|table| existing.reach.deletes_from(table.oid));
     let is_allowed = |rule: &TableErasure| {
         options.existing.is_none_or(|(_, names)| {
@@ -246,6 +251,9 @@ fn plan(
         accepted: options.accepted,
     }
     .propose();
+    if options.existing.is_none() {
+        open_questions::ask(evidence, &ownership, &mut data_map);
+    }
     // A list that has only comments would count as no map at all.
     if rules
         .data_map

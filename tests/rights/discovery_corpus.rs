@@ -200,6 +200,38 @@ async fn run_trial(
     trial
 }
 
+/// Accepts every proposal. For each omission for which the draft proposes nothing, picks the answer key's column if the
+/// draft offers it, and `none` otherwise. Returns the last draft and those answers.
+fn draft_with_answers(app: &SqlFixture, key: &Value) -> (String, Vec<String>) {
+    let (subject, mut answers) = (key["subject"].as_str().unwrap(), Vec::new());
+    loop {
+        let arguments = format!(
+            "--sample --accept-all --subject {subject}{}",
+            answers.concat()
+        );
+        let draft = app.discover(&arguments, "").unwrap();
+        let questions = Vec::from_iter(
+            draft
+                .lines()
+                .filter_map(|line| line.split_once("  # --owner ")?.1.split_once('=')),
+        );
+        if questions.is_empty() {
+            return (draft, answers);
+        }
+        let findings = app.discover("--check -", &draft).unwrap_err();
+        for (table, options) in questions {
+            assert!(
+                findings.contains(&format!("omission `{table}")),
+                "no finding demands an edit"
+            );
+            let column = options
+                .split('|')
+                .find(|column| key["owned"][table] == *column);
+            answers.push(format!(" --owner={table}={}", column.unwrap_or("none")));
+        }
+    }
+}
+
 async fn evaluate_schema(name: &str, key: &Value) -> Trial {
     let variable = format!("DOMICILE_TEST_SCHEMA_{}", name.to_uppercase());
     let folder = std::env::var(&variable)
@@ -209,15 +241,7 @@ async fn evaluate_schema(name: &str, key: &Value) -> Trial {
         key,
     )
     .await;
-    let draft = app
-        .discover(
-            &format!(
-                "--sample --accept-all --subject {}",
-                key["subject"].as_str().unwrap()
-            ),
-            "",
-        )
-        .unwrap();
+    let (draft, answers) = draft_with_answers(&app, key);
     let findings = app.discover("--check -", &draft).err().unwrap_or_default();
     let list =
         |prefix: &str| {
@@ -225,7 +249,7 @@ async fn evaluate_schema(name: &str, key: &Value) -> Trial {
                 Some(line.strip_prefix(prefix)?.split("`: ").next()?.to_owned())
             }))
         };
-    let trial = match list("  error: ") {
+    let mut trial = match list("  error: ") {
         failures if failures.is_empty() => {
             run_trial(&app, &oracle, to_settings(&draft), list("  omission `")).await
         }
@@ -234,6 +258,7 @@ async fn evaluate_schema(name: &str, key: &Value) -> Trial {
             ..Trial::default()
         },
     };
+    trial.edits.extend(answers);
     if key["heldOut"] == false || std::env::var_os("SHOW_HELD_OUT").is_some() {
         println!("{draft}{findings}{name}: {trial:?}");
     }

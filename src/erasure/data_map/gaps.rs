@@ -65,10 +65,14 @@ pub fn list_gaps<'a>(reach: &Reach<'a>) -> Vec<Gap<'a>> {
                 .any(|link| link.is_joinable() && reach.has_subject_rows(link.parent.oid));
             let may_name_user =
                 loses_user_names && !is_linked && table.columns.iter().any(may_hold_user_name);
+            let is_unlinked = reach
+                .graph
+                .rules_of(table.oid)
+                .any(|(index, _)| reach.graph.clears_reference(index));
             add(
                 &[],
                 GapKind::Table,
-                may_name_user || guessed.iter().any(is_lost),
+                is_unlinked || may_name_user || guessed.iter().any(is_lost),
             );
             for column in table.columns.iter().filter(|c| {
                 !reach.is_searched(table, &c.name)

@@ -91,7 +91,18 @@ impl Evidence<'_> {
             return None;
         }
         if !column.not_null && !column.restricts_null {
-            return Some((column, None));
+            // Applications expect a value in a key that other tables refer to.
+            let is_key = self
+                .links
+                .incoming(table.oid)
+                .iter()
+                .any(|link| link.key == Some(column));
+            return Some((
+                column,
+                is_key
+                    .then(|| self.choose_replacement(table, column))
+                    .flatten(),
+            ));
         }
         Some((column, Some(self.choose_replacement(table, column)?)))
     }

@@ -102,6 +102,17 @@ impl ColumnProfile {
         let words = words
             .map(|word| word.trim_matches(['.', '\'']))
             .chain([value])
+            // A user name can be part of another identifier, as in `name@host` or `user:name`.
+            .chain(
+                value
+                    .split(|c: char| !c.is_alphanumeric() && !"._-".contains(c))
+                    .take(MAX_SEARCHED_WORDS),
+            )
+            .chain(
+                value
+                    .split(|c: char| !c.is_alphanumeric())
+                    .take(MAX_SEARCHED_WORDS),
+            )
             .chain(addresses.iter().map(String::as_str))
             .filter(|word| word.len() >= MIN_MENTION_LENGTH && !is_opaque(word));
         self.mentions

@@ -31,7 +31,8 @@ impl Evidence<'_> {
         let is_group = SHARED_TABLES.contains(child.noun().as_str())
             && !link.extends_parent()
             && !(link.column.in_unique_index && self.links.incoming(child.oid).is_empty());
-        let is_same_person = link.column.unique && link.parent.oid == subject.oid;
+        let is_same_person = link.parent.oid == subject.oid
+            && (link.column.unique || link.column.is_personal() && link.names_parent());
         [subject.oid, link.parent.oid].contains(&child.oid)
             || is_group
             || child.holds_people() && !is_same_person

@@ -31,7 +31,8 @@ pub fn to_proposal(
 ) -> Proposal<DataMapEntry> {
     let is_possible = matches!(
         topic,
-        Topic::Mentions
+        Topic::Owners
+            | Topic::Mentions
             | Topic::OtherRoles
             | Topic::KeptContent
             | Topic::RelatedTables

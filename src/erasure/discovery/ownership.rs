@@ -1,16 +1,13 @@
 //! Chooses for each table the column that leads to the owner of its rows. Performs no I/O.
 
+mod guesses;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Evidence;
-use super::column_profile::MIN_VALUES;
-use crate::guessed_omissions::is_attachment;
-use crate::rule_graph::OnDelete;
+use super::open_questions::StatedOwners;
+use super::{DraftError, Evidence};
 use crate::schema::links::{Link, LinkSource};
-use crate::schema::vocabulary::{
-    ACCOUNT_TABLES, AUTHORED_TABLES, FINANCIAL_TABLES, IDENTITY_TABLES, JOINT_OWNERS, ORIGIN_ROLES,
-    PART_TABLES, PEOPLE_TABLES, PRIVATE_TABLES, SHARED_TABLES, WORK_TABLES, is_role,
-};
+use crate::schema::vocabulary::ACCOUNT_TABLES;
 use crate::schema::{Column, Table, TableKind, is_valid_name};
 
 /// How the data subject's rows in a table are found.
@@ -37,6 +34,7 @@ pub struct Ownership<'a> {
     evidence: &'a Evidence<'a>,
     /// The tables whose rows the user has already covered or declared.
     decided: &'a BTreeSet<u32>,
+    pub stated: StatedOwners<'a>,
     /// Each table comes after those that its routes start from.
     pub tables: Vec<&'a Table>,
     routes: BTreeMap<u32, Vec<Route<'a>>>,
@@ -49,10 +47,12 @@ impl<'a> Ownership<'a> {
         evidence: &'a Evidence<'a>,
         erased: &BTreeSet<u32>,
         decided: &'a BTreeSet<u32>,
+        stated: StatedOwners<'a>,
     ) -> Self {
         let subject = evidence.subject.table;
         let mut ownership = Self {
             evidence,
+            stated,
             decided,
             tables: Vec::new(),
             routes: BTreeMap::new(),
@@ -90,12 +90,15 @@ impl<'a> Ownership<'a> {
                 .map(|link| this.with_other_types(link))
         });
         ownership.add_all(Self::find_joint_owners);
-        while (0..4)
-            .any(|max_rank| ownership.add_all(|this, table| this.find_container(table, max_rank)))
+        while ownership.add_stated()
+            || (0..4).any(|max_rank| {
+                ownership.add_all(|this, table| this.find_container(table, max_rank))
+            })
             || ownership.add_all(Self::find_address)
             || ownership.add_all(Self::find_field)
         {}
         ownership.add_all(Self::find_referrers);
+        while ownership.add_stated() {}
         ownership
     }
 
@@ -125,8 +128,9 @@ impl<'a> Ownership<'a> {
         self.routes.contains_key(&table.oid)
     }
 
-    fn is_open(&self, table: &Table) -> bool {
+    pub fn is_open(&self, table: &Table) -> bool {
         !self.is_owned(table)
+            && !self.stated.contains_key(&table.oid)
             && !self.decided.contains(&table.oid)
             && table.kind == TableKind::Table
             && is_valid_name(&table.name)
@@ -137,6 +141,40 @@ impl<'a> Ownership<'a> {
             self.routes.insert(table.oid, routes);
             self.tables.push(table);
         }
+    }
+
+    pub fn can_follow(&self, link: &Link<'_>) -> bool {
+        self.is_owned(link.parent) && self.evidence.select_children(link).is_some()
+    }
+
+    /// Adds a table whose stated column leads to owned rows, and returns whether there was one.
+    fn add_stated(&mut self) -> bool {
+        let evidence = self.evidence;
+        let mut links = self.stated.iter().flat_map(|(table, column)| {
+            evidence
+                .links
+                .outgoing(*table)
+                .iter()
+                .filter(move |link| Some(link.column) == *column)
+        });
+        let link = links.find(|link| !self.is_owned(link.child) && self.can_follow(link));
+        link.map(|link| self.add(link.child, self.with_other_types(link)))
+            .is_some()
+    }
+
+    /// Fails if an answer of the user has no effect.
+    pub fn check_stated(&self) -> Result<(), DraftError> {
+        for table in &self.evidence.schema.tables {
+            let cause = match (self.stated.get(&table.oid), self.routes(table)) {
+                (Some(_), [Route::Subject]) => "this is the table of data subjects",
+                (Some(Some(_)), []) => {
+                    "the column has no known link to a data subject's rows. Add --sample, state the owner of the table that it refers to, or write the rule yourself"
+                }
+                _ => continue,
+            };
+            return Err(DraftError(format!("--owner {}: {cause}", table.name)));
+        }
+        Ok(())
     }
 
     /// Returns whether `find` had routes for any table.
@@ -164,356 +202,4 @@ impl<'a> Ownership<'a> {
     fn count_referrers(&self, table: &Table) -> usize {
         self.evidence.links.incoming(table.oid).len()
     }
-
-    /// Returns whether each account has a row of its own in the parent, as with `users.person_id`.
-    fn is_supertype(&self, link: &Link<'_>) -> bool {
-        let noun = link.parent.noun();
-        let is_single = link.column.unique
-            || self
-                .evidence
-                .sample
-                .profile(link.child, link.column)
-                .is_distinct();
-        // Workers skip a parent row that refers to an owner, and with it all rows that follow it.
-        let leads_to_owner = |other: &Link<'_>| {
-            other.is_declared()
-                && other.parent.oid != link.parent.oid
-                && std::iter::once(other)
-                    .chain(self.links_from(other.parent))
-                    .any(|next| [link.child.oid, link.parent.oid].contains(&next.parent.oid))
-        };
-        [&ACCOUNT_TABLES, &IDENTITY_TABLES]
-            .iter()
-            .any(|terms| terms.contains(noun.as_str()))
-            && is_single
-            && link.is_declared()
-            && link.is_joinable()
-            && link.names_parent()
-            && link.parent.schema == link.child.schema
-            && !self.links_from(link.parent).any(leads_to_owner)
-    }
-
-    /// Returns how likely a link to an account names the owner of its row, the most likely as 0.
-    fn rank_owner(&self, link: &Link<'a>) -> Option<u8> {
-        let (role, words) = (link.role(), link.column.referent().0);
-        let is_work = WORK_TABLES.contains(link.child.noun().trim_end_matches("inst"))
-            || self
-                .links_from(link.child)
-                .any(|other| other.role().starts_with("assign"));
-        let is_authored = is_work || AUTHORED_TABLES.contains(link.child.noun().as_str());
-        let is_only_person = link.is_declared()
-            && self
-                .links_from(link.child)
-                .all(|other| other.is_same(link) || !other.parent.holds_people());
-        let names_account = words
-            .iter()
-            .any(|word| *word == link.parent.noun() || PEOPLE_TABLES.contains(word.as_str()));
-        let is_essential = link.is_mandatory()
-            || link.column.in_unique_index
-            || link.source == LinkSource::Values
-            || names_account
-                && self.count_referrers(link.child) == 0
-                && link.child.columns.iter().any(Column::is_personal);
-        match () {
-            () if self.evidence.select_children(link).is_none()
-                || self.evidence.is_shared(link)
-                || SHARED_TABLES.contains(role.as_str()) && !link.names_parent() =>
-            {
-                None
-            }
-            () if link.filter.is_some() => Some(5),
-            () if link.names_parent() || role == self.evidence.subject.table.noun() => Some(0),
-            () if is_work && role == "owner" => None,
-            () if link.names_owner()
-                || ["", "who", "username", "login"].contains(&role.as_str()) =>
-            {
-                Some(1)
-            }
-            () if ORIGIN_ROLES.contains(role.as_str())
-                || role == "recipient" && link.is_mandatory() =>
-            {
-                Some(2)
-            }
-            () if link.child.is_made_by(&role) && self.find_address(link.child).is_none()
-                || is_authored
-                    && ["creat", "report", "upload", "posted", "submit"]
-                        .iter()
-                        .any(|verb| role.starts_with(verb)) =>
-            {
-                Some(2)
-            }
-            () if link.column.names_participant() || !is_essential => None,
-            () if names_account || link.column.names_owner() && !is_work || role == "follower" => {
-                Some(3)
-            }
-            () => (!is_role(&words)
-                && !is_work
-                && (self.count_referrers(link.child) == 0
-                    || is_only_person && link.source == LinkSource::ForeignKey(OnDelete::Cascade)))
-            .then_some(4),
-        }
-    }
-
-    fn find_owner(&self, table: &Table) -> Option<&'a Link<'a>> {
-        let ranked = self
-            .links_from(table)
-            .filter(|link| self.accounts.contains(&link.parent.oid))
-            .filter_map(|link| Some((self.rank_owner(link)?, link)));
-        let (_, link) = ranked.min_by_key(|(rank, link)| {
-            (
-                *rank,
-                link.source == LinkSource::Values,
-                !link.is_mandatory(),
-                link.parent.oid != self.evidence.subject.table.oid,
-            )
-        })?;
-        // A note on an order is about the customer, and its optional user is a member of staff.
-        let is_detail = |other: &Link<'_>| {
-            other.is_mandatory()
-                && other.extends_parent()
-                && is_private(other.parent)
-                && self
-                    .links_from(other.parent)
-                    .any(|l| self.accounts.contains(&l.parent.oid))
-        };
-        let extends_other = !AUTHORED_TABLES.contains(table.noun().as_str())
-            && self
-                .links_from(table)
-                .any(|other| other.is_declared() && table.id_column() == Some(other.column));
-        (link.is_mandatory() || !extends_other && !self.links_from(table).any(is_detail))
-            .then_some(link)
-    }
-
-    fn find_joint_owners(&self, table: &Table) -> Option<Vec<Route<'a>>> {
-        let lists_owners = |link: &&Link<'_>| {
-            let words = link.child.name_words();
-            let role = words
-                .strip_prefix(&table.name_words()[..])
-                .and_then(<[_]>::first);
-            link.is_declared()
-                && link.is_joinable()
-                && self.is_owned(link.child)
-                && role.is_some_and(|role| JOINT_OWNERS.contains(role.as_str()))
-        };
-        let link = self
-            .evidence
-            .links
-            .incoming(table.oid)
-            .iter()
-            .find(lists_owners)?;
-        (!table.holds_people() && !SHARED_TABLES.contains(table.noun().as_str()))
-            .then(|| vec![Route::Joint(link)])
-    }
-
-    /// Adds the other owned types of a polymorphic column.
-    fn with_other_types(&self, link: &'a Link<'a>) -> Vec<Route<'a>> {
-        let is_route = |other: &&Link<'_>| {
-            other.is_same(link)
-                || other.filter.is_some()
-                    && other.column == link.column
-                    && self.is_owned(other.parent)
-                    && other.is_joinable()
-        };
-        self.links_from(link.child)
-            .filter(is_route)
-            .map(Route::Child)
-            .collect()
-    }
-
-    /// Finds the owned row that the rows of a table are a part of. Weaker links wait until no stronger one is left.
-    fn find_container(&self, table: &Table, max_rank: u8) -> Option<Vec<Route<'a>>> {
-        // A guest who comments on the data subject's post has no account.
-        let has_author = AUTHORED_TABLES.contains(table.noun().as_str())
-            && table.columns.iter().any(Column::is_personal)
-            || table
-                .columns
-                .iter()
-                .any(|c| c.referent() == (vec!["owner".to_owned()], true))
-            || table.columns.iter().any(|c| {
-                c.is_personal()
-                    && c.referent()
-                        .0
-                        .first()
-                        .is_some_and(|word| ["guest", "author", "visitor"].contains(&word.as_str()))
-            })
-            || self.links_from(table).any(|link| {
-                (link.parent.holds_people() || self.accounts.contains(&link.parent.oid))
-                    && ((link.names_owner() || link.column.names_owner()) && link.is_mandatory()
-                        || link.role().starts_with("creat"))
-            });
-        // A composite key can include the column of the parent's owner.
-        let names_owner = |link: &Link<'_>| match self.routes(link.parent) {
-            [Route::Child(own)] => {
-                link.columns.len() > 1 && link.columns.iter().any(|c| c.name == own.column.name)
-            }
-            _ => false,
-        };
-        let rank = |link: &Link<'_>| {
-            if link.column.not_null {
-                u8::from(!names_owner(link) && !link.extends_parent())
-            } else {
-                2
-            }
-        };
-        // The rows of `widget_fields` belong to their widget, whatever else they refer to.
-        let has_namesake = self.links_from(table).any(|link| {
-            link.column.not_null
-                && link.parent.oid != table.oid
-                && table.name_words().starts_with(&link.parent.name_words())
-        });
-        let has_person = self.links_from(table).any(|link| {
-            self.accounts.contains(&link.parent.oid)
-                && !link.role().starts_with("assign")
-                && link.role() != "owner"
-        });
-        let containers = self.links_from(table).filter(|link| {
-            let is_plain = link.names_parent() || link.filter.is_some() || link.extends_parent();
-            // Some frameworks declare no column as NOT NULL.
-            let is_always_set = max_rank > 2
-                && is_plain
-                && !has_person
-                && link.source != LinkSource::ForeignKey(OnDelete::Unlink)
-                && table.columns.iter().all(|c| {
-                    !c.not_null
-                        || self.links_from(table).all(|other| other.column != c)
-                        || table.id_column() == Some(c)
-                })
-                && self
-                    .evidence
-                    .sample
-                    .profile(table, link.column)
-                    .is_always_set();
-            let is_part = is_always_set
-                || link.is_mandatory() && (is_plain || link.is_declared())
-                || is_plain
-                    && (link.extends_parent()
-                        || !link.is_declared() && self.count_referrers(table) == 0);
-            is_part
-                && self.is_owned(link.parent)
-                && !self.accounts.contains(&link.parent.oid)
-                && link.is_joinable()
-                && !self.evidence.is_shared(link)
-                && (!has_author || is_private(link.parent))
-                && rank(link) <= max_rank
-                && (!has_namesake || rank(link) == 0)
-        });
-        Some(self.with_other_types(containers.min_by_key(|link| {
-            (
-                !names_owner(link),
-                rank(link),
-                !link.extends_parent(),
-                !link.names_parent(),
-            )
-        })?))
-    }
-
-    /// Finds the address in a table such as `newsletter`. A row that many others refer to only has a contact.
-    fn find_address(&self, table: &'a Table) -> Option<Vec<Route<'a>>> {
-        let is_address = |c: &&Column| {
-            self.evidence.is_address(table, c)
-                && (table.is_own_contact(c) || ["address", "recipient"].contains(&c.name.as_str()))
-        };
-        let is_personal =
-            self.count_referrers(table) < 2 && !SHARED_TABLES.contains(table.noun().as_str());
-        Some(vec![Route::Address(
-            table
-                .columns
-                .iter()
-                .find(is_address)
-                .filter(|_| is_personal)?,
-        )])
-    }
-
-    fn find_field(&self, table: &'a Table) -> Option<Vec<Route<'a>>> {
-        let (sample, subject) = (&self.evidence.sample, self.evidence.subject.table);
-        let documents = table
-            .columns
-            .iter()
-            .map(|column| (column, sample.profile(table, column)))
-            .filter(|(c, profile)| profile.holds_json() && is_valid_name(&c.name));
-        // A name that few rows have could itself be personal data.
-        let mut fields = documents.flat_map(|(column, profile)| {
-            profile
-                .fields
-                .iter()
-                .filter(|(_, field)| field.count >= MIN_VALUES)
-                .map(move |(path, field)| (column, path, field))
-        });
-        let route = fields.find_map(|(column, path, field)| {
-            subject
-                .columns
-                .iter()
-                .filter(|key| key.unique && !key.is_secret())
-                .find_map(|key| {
-                    let keys = BTreeSet::from_iter(sample.profile(subject, key).hashes());
-                    let matched = field.hashes().filter(|hash| keys.contains(hash)).count();
-                    let is_named = path.to_lowercase().contains(&subject.noun())
-                        && subject.id_column() == Some(key);
-                    (matched > 0 && (is_named || !field.is_numeric())).then_some(Route::Field {
-                        column,
-                        path,
-                        key,
-                        matched,
-                    })
-                })
-        })?;
-        (table.schema == subject.schema
-            && !table.holds_people()
-            && !SHARED_TABLES.contains(table.noun().as_str()))
-        .then(|| vec![route])
-    }
-
-    /// Finds the owned rows that keep a part of themselves, such as an address or a file, in this table.
-    fn find_referrers(&self, table: &Table) -> Option<Vec<Route<'a>>> {
-        let incoming = self.evidence.links.incoming(table.oid);
-        let is_named =
-            PART_TABLES.contains(table.noun().as_str()) || table.noun().ends_with("address");
-        // Workers see the sharing of a row only through foreign keys and rules.
-        let is_visible = incoming.iter().all(|link| {
-            link.is_declared()
-                || self.is_owned(link.child) && link.is_joinable() && link.filter.is_none()
-        });
-        let has_container = !table.noun().ends_with("address")
-            && self
-                .links_from(table)
-                .any(|link| link.is_declared() && link.is_mandatory());
-        // Files that ownerless rows use too are a library, except for an account's own.
-        let is_library = !is_named && !incoming.iter().all(|link| self.is_owned(link.child));
-        let routes = incoming.iter().filter(|link| {
-            (!is_library || self.accounts.contains(&link.child.oid))
-                && self.is_owned(link.child)
-                && link.is_joinable()
-                && link.child.schema == table.schema
-                && (is_named
-                    && (link.is_declared()
-                        || link.column.referent().0.last() == Some(&table.noun()))
-                    || link.source == LinkSource::Values
-                        && table.name_words().starts_with(&link.child.name_words())
-                        && self
-                            .evidence
-                            .sample
-                            .profile(link.child, link.column)
-                            .is_distinct()
-                    || link.is_declared()
-                        && !link.extends_parent()
-                        && is_attachment(
-                            link.child,
-                            std::slice::from_ref(&link.column.name),
-                            table,
-                        ))
-        });
-        Some(Vec::from_iter(routes.map(Route::Parent))).filter(|routes| {
-            !routes.is_empty()
-                && is_visible
-                && !has_container
-                && !SHARED_TABLES.contains(table.noun().as_str())
-        })
-    }
-}
-
-/// Returns whether everything in and below the rows of a table is about one person.
-fn is_private(table: &Table) -> bool {
-    [&PRIVATE_TABLES, &FINANCIAL_TABLES]
-        .iter()
-        .any(|terms| terms.contains(table.noun().as_str()))
 }

@@ -107,6 +107,11 @@ impl<'a> Planner<'a> {
                 Some(Route::Child(link)) => match () {
                     () if FINANCIAL_TABLES.contains(table.noun().as_str()) => Topic::Financial,
                     () if link.filter.is_some() => Topic::Polymorphic,
+                    () if self.ownership.stated.contains_key(&table.oid)
+                        && !self.topic(link.parent).is_question() =>
+                    {
+                        Topic::OwnRows
+                    }
                     () if !link.is_declared() => Topic::UndeclaredLink,
                     () if !certainty.is_certain(link) => Topic::UncertainOwner,
                     () if self.topic(link.parent).is_question() => Topic::DependentRows,

@@ -116,7 +116,10 @@ impl<'a> Sampler<'a> {
                 .zip(profiles)
                 .filter(|(_, profile)| profile.count > 0)
             {
-                if table.oid == subject.table.oid && (column.unique || table.is_own_contact(column))
+                if table.oid == subject.table.oid
+                    && (column.unique
+                        || table.is_own_contact(column)
+                        || column.is_profile() && profile.is_distinct())
                 {
                     subjects.add(&profile);
                 }

@@ -16,6 +16,7 @@ pub enum Topic {
     References,
     NewColumns,
     OtherSubjects,
+    Owners,
     Mentions,
     OtherRoles,
     KeptContent,
@@ -36,7 +37,9 @@ impl Topic {
     pub(super) fn text(self) -> &'static str {
         match self {
             Self::Subject => "The data subject's row.",
-            Self::OwnRows => "Foreign keys show that these rows belong to the data subject alone.",
+            Self::OwnRows => {
+                "Foreign keys, or your answers, show that these rows belong to the data subject alone."
+            }
             Self::UncertainOwner => {
                 "Are these the data subject's rows? The foreign key is optional or names a role, or others have a part in them."
             }
@@ -72,6 +75,9 @@ impl Topic {
             }
             Self::NewColumns => "Should these columns be cleared too?",
             Self::OtherSubjects => "The rows that no rule selects are other people's.",
+            Self::Owners => {
+                "Do these rows belong to the person whom a column leads to? Only you can tell: draft again with one --owner for each table."
+            }
             Self::Mentions => {
                 "Sampled values name data subjects here, in rows that their erasure may not reach. Add a rule if you can."
             }

@@ -128,8 +128,12 @@ count => format!("Up to {MAX_ROWS} rows each of {count} of the {} tables were re
     }
 
     /// Returns the lines of a question or a statement, and the prefix that the lines under it need.
-    fn format_heading(&self, text: &str, is_question: bool) -> (Vec<String>, &'static str) {
-        let (label, prefix) = match (is_question, self.accepts_all) {
+    fn format_heading(
+        text: &str,
+        is_question: bool,
+        is_accepted: bool,
+    ) -> (Vec<String>, &'static str) {
+        let (label, prefix) = match (is_question, is_accepted) {
             (false, _) => ("", ""),
             (true, true) => ("REVIEW: ", ""),
             (true, false) => ("DECIDE: ", "# "),
@@ -154,7 +158,7 @@ count => format!("Up to {MAX_ROWS} rows each of {count} of the {} tables were re
         else {
             return Vec::new();
         };
-        let (mut lines, prefix) = self.format_heading(reason, !is_certain);
+        let (mut lines, prefix) = Self::format_heading(reason, !is_certain, self.accepts_all);
         let (table, yields) = (
             quote(resolution.table.as_deref().unwrap_or_default()),
             format_map(&resolution.yields),
@@ -197,7 +201,8 @@ count => format!("Up to {MAX_ROWS} rows each of {count} of the {} tables were re
     ) -> Vec<String> {
         let (mut lines, mut current) = (Vec::new(), None);
         for Proposal { topic, note, item } in proposals {
-            let (heading, prefix) = self.format_heading(topic.text(), topic.is_question());
+            let (heading, prefix) =
+                Self::format_heading(topic.text(), topic.is_question(), self.is_active(*topic));
             let line = format!("{prefix}- {}", format_item(item));
             if !self.is_active(*topic) && existing.contains(&line) {
                 continue;

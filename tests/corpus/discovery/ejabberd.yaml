@@ -1,6 +1,6 @@
 # ejabberd 23.01. Model-labelled; see README.md.
 name: ejabberd
-heldOut: true
+heldOut: false
 tables: 41
 subject: users
 # Rooms and channels have no owner. The nodes are those of personal eventing, so each belongs to the account that hosts it.

@@ -1,6 +1,6 @@
 # Mattermost 6.7. Model-labelled; see README.md.
 name: mattermost
-heldOut: true
+heldOut: false
 tables: 54
 subject: users
 # Teams, channels, emoji, compliance reports and terms of service have no owner. A bot has an account of its own, which is not filled.

@@ -1,6 +1,6 @@
 # Wagtail 6.3. Model-labelled; see README.md.
 name: wagtail
-heldOut: true
+heldOut: false
 tables: 50
 subject: auth_user
 # Pages and their indexes are the site's content, so they have no owner. Revisions and uploads belong to their authors.

@@ -265,3 +265,54 @@ async fn draft_follows_the_accounts_person_and_spares_rows_of_other_owners() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unknown_owner_stays_an_omission_until_the_user_states_it() {
+    let hooks = "CREATE TABLE hooks (id int PRIMARY KEY, creator_id int, url text); CREATE TABLE hook_calls (hook_id int NOT NULL, response text);
+        CREATE TABLE contacts AS SELECT id AS user_id, concat('writer', 21 - id, '@chat') AS peer FROM users";
+    let app = SqlFixture::postgresql(&format!("{WIKI}{hooks}")).await;
+    let draft = |answer: &str| {
+        app.discover(
+            &format!("--subject users --sample --accept-all{answer}"),
+            "",
+        )
+    };
+    let open = draft("").unwrap();
+    for expected in [
+        "--owner hooks=creator_id|none",
+        "{table: contacts, columns: [peer], subjectData: Possible}",
+    ] {
+        assert!(open.contains(expected), "{open}");
+    }
+    assert!(
+        app.findings(&to_settings(&open).to_string())
+            .await
+            .contains("hooks!")
+    );
+    for (answer, expected) in [
+        (
+            "hooks=creator_id",
+            "{table: hook_calls, follow: {hook_id: hooks}}",
+        ),
+        ("hooks=none", "{table: hooks, subjectData: Possible}"),
+        ("edits=none", "{table: edits, subjectData: Possible}"),
+    ] {
+        let answered = draft(&format!(" --owner {answer}")).unwrap();
+        assert!(answered.contains(expected), "{answered}");
+        app.discover("--check -", &answered).unwrap();
+    }
+    for (answer, expected) in [
+        ("hooks", "write TABLE=COLUMN"),
+        ("hook=id", "no such table"),
+        ("hooks=x", "no such column"),
+        ("hooks=url", "no known link"),
+        ("users=none", "table of data subjects"),
+    ] {
+        assert!(
+            draft(&format!(" --owner {answer}"))
+                .unwrap_err()
+                .contains(expected),
+            "{answer}"
+        );
+    }
+}
