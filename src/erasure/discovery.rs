@@ -31,6 +31,7 @@ use self::account_lookup::AccountLookup;
 use self::evidence::Evidence;
 use self::existing_rules::ExistingRules;
 use self::map_entries::EntryPlanner;
+use self::open_questions::StatedOwners;
 use self::ownership::Ownership;
 use self::sample::Sampler;
 use self::subject::{SubjectTable, collapse_tenants};
@@ -185,18 +186,23 @@ pub async fn draft(
     let sample = sampler.profile_tables(planned, &subject).await?;
     let mut candidates = value_links::list_candidates(planned, subject.table, &sample);
     sampler.test_links(&mut candidates, &sample).await?;
-    let evidence = Evidence {
+    let mut evidence = Evidence {
         schema: planned,
         subject,
         links: value_links::select(&candidates),
         sample,
     };
-    plan(&evidence, &existing, rules.clone(), options)
+    let stated = open_questions::parse_answers(planned, options.owners)?;
+    for link in open_questions::list_stated_links(&evidence, &stated) {
+        evidence.links.add(link);
+    }
+    plan(&evidence, &existing, stated, rules.clone(), options)
 }
 
-fn plan(
-    evidence: &Evidence<'_>,
+fn plan<'a>(
+    evidence: &Evidence<'a>,
     existing: &ExistingRules<'_>,
+    mut stated: StatedOwners<'a>,
     mut rules: RulesFile,
     options: DraftOptions<'_>,
 ) -> Result<Draft, DraftError> {
@@ -209,9 +215,14 @@ fn plan(
         |oid| existing.reach.retained.has_own_rows(oid) && oid != evidence.subject.table.oid;
     let erased = existing
         .select_tables(|table| existing.reach.graph.has_own_rows(table.oid) && !is_kept(table.oid));
-    let stated = open_questions::parse_answers(evidence.schema, options.owners)?;
+    let guessed = Ownership::new(evidence, &erased, &decided, stated.clone());
+    guessed.check_stated()?;
+    let questions = match options.existing {
+        Some(_) => Vec::new(),
+        None => open_questions::select(evidence, &guessed),
+    };
+    stated.extend(questions.iter().map(|question| (question.table.oid, None)));
     let ownership = Ownership::new(evidence, &erased, &decided, stated);
-    ownership.check_stated()?;
     let deleted = existing.select_tables(|table| existing.reach.deletes_from(table.oid));
     let is_allowed = |rule: &TableErasure| {
         options.existing.is_none_or(|(_, names)| {
@@ -251,8 +262,8 @@ fn plan(
         accepted: options.accepted,
     }
     .propose();
-    if options.existing.is_none() {
-        open_questions::ask(evidence, &ownership, &mut data_map);
+    for question in questions {
+        question.ask(&mut data_map);
     }
     // A list that has only comments would count as no map at all.
     if rules

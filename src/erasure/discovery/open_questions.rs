@@ -5,13 +5,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::map_entries::to_proposal;
-use super::ownership::Ownership;
+use super::ownership::{Ownership, Route};
 use super::{DraftError, Evidence, Proposal, Topic};
-use crate::schema::links::Link;
-use crate::schema::{Column, Schema, Table};
+use crate::schema::links::{Link, LinkSource};
+use crate::schema::{Column, Schema, Table, TypeClass};
 use domicile_api::rights_targets::DataMapEntry;
 
-/// Keeps the review short. The other tables are proposed as `Possible`.
+/// Keeps the review short. The other tables keep their guess, or are proposed as `Possible`.
 const TABLES_PER_QUESTION: usize = 10;
 /// The beginnings of the roles of people who only handle a row.
 const HANDLING_ROLES: [&str; 10] = [
@@ -41,12 +41,95 @@ pub fn parse_answers<'a>(
     answers.iter().map(parse).collect()
 }
 
-/// Replaces the entries of the most promising tables with a question, which leaves an omission until it is answered.
-pub fn ask(
-    evidence: &Evidence<'_>,
+/// Returns a link to the data subjects for each stated column that has none.
+pub fn list_stated_links<'a>(evidence: &Evidence<'a>, stated: &StatedOwners<'a>) -> Vec<Link<'a>> {
+    let columns = evidence
+        .schema
+        .tables
+        .iter()
+        .filter_map(|table| Some((table, (*stated.get(&table.oid)?)?)));
+    columns
+        .filter_map(|(table, column)| link_to_subject(evidence, table, column))
+        .collect()
+}
+
+fn link_to_subject<'a>(
+    evidence: &Evidence<'a>,
+    table: &'a Table,
+    column: &'a Column,
+) -> Option<Link<'a>> {
+    let is_free = evidence
+        .links
+        .outgoing(table.oid)
+        .iter()
+        .all(|link| !link.columns.contains(&column));
+    Some(Link::new(
+        table,
+        column,
+        evidence.subject.table,
+        LinkSource::Name,
+    ))
+    .filter(|link| is_free && link.is_joinable())
+}
+
+/// Why a table's owner is in doubt, the most urgent first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Doubt {
+    /// It refers to an account in a role that need not be the owner's.
+    Role,
+    /// The guess is one of several people.
+    SeveralPeople,
+    /// It records who created and who changed a row, or is named like a group.
+    MaybeShared,
+    /// It refers to owned rows, of which it need not be a part.
+    MaybePart,
+    /// It has a key whose table is unknown.
+    UnknownKey,
+}
+
+pub struct Question<'a> {
+    pub table: &'a Table,
+    columns: BTreeSet<&'a str>,
+}
+
+impl Question<'_> {
+    /// Replaces the table's entries with the question, which leaves an omission until it is answered.
+    pub fn ask(self, data_map: &mut Vec<Proposal<DataMapEntry>>) {
+        data_map.retain(|proposal| proposal.item.table != self.table.name);
+        data_map.push(Proposal {
+            note: format!(
+                "--owner {}={}|none",
+                self.table.name,
+                Vec::from_iter(self.columns).join("|")
+            ),
+            ..to_proposal(Topic::Owners, self.table, Vec::new(), "")
+        });
+    }
+}
+
+pub fn select<'a>(evidence: &Evidence<'a>, ownership: &Ownership<'_>) -> Vec<Question<'a>> {
+    let tables = &evidence.schema.tables;
+    let mut ranked = Vec::from_iter(tables.iter().filter_map(|table| {
+        let doubts = list_doubts(evidence, ownership, table);
+        let doubt = doubts.iter().map(|(doubt, _)| *doubt).min()?;
+        let content = count_content(evidence, ownership, table);
+        let columns = doubts
+            .iter()
+            .map(|(_, column)| column.name.as_str())
+            .collect();
+        (content > 0).then_some(((doubt, Reverse(content)), Question { table, columns }))
+    }));
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.truncate((tables.len() / TABLES_PER_QUESTION).saturating_sub(ownership.stated.len()));
+    ranked.into_iter().map(|(_, question)| question).collect()
+}
+
+/// Returns the columns that may lead to the owner, unless the guess is beyond doubt.
+fn list_doubts<'a>(
+    evidence: &Evidence<'a>,
     ownership: &Ownership<'_>,
-    data_map: &mut Vec<Proposal<DataMapEntry>>,
-) {
+    table: &'a Table,
+) -> Vec<(Doubt, &'a Column)> {
     let is_account = |link: &Link<'_>| ownership.accounts.contains(&link.parent.oid);
     let is_handler = |link: &Link<'_>| {
         is_account(link)
@@ -54,46 +137,48 @@ pub fn ask(
                 .iter()
                 .any(|role| link.role().starts_with(role))
     };
-    let mut candidates = Vec::new();
-    for table in evidence
-        .schema
-        .tables
+    let links = evidence
+        .links
+        .outgoing(table.oid)
         .iter()
-        .filter(|table| ownership.is_open(table))
-    {
-        let links = evidence.links.outgoing(table.oid);
-        let options = Vec::from_iter(links.iter().filter(|link| {
-            ownership.can_follow(link)
-                && !evidence.is_shared(link)
-                && !is_handler(link)
-                && (is_account(link) || link.names_parent())
-        }));
-        let content = count_content(evidence, ownership, table);
-        if content > 0 && !options.is_empty() {
-            let rank = (
-                !options.iter().any(|link| is_account(link)),
-                links.iter().any(is_handler),
-                Reverse(content),
-            );
-            candidates.push((rank, table, options));
-        }
+        .filter(|link| link.parent.oid != table.oid && ownership.can_follow(link));
+    if let [Route::Child(own)] = ownership.routes(table) {
+        let is_rival =
+            |link: &Link<'_>| link.column != own.column && is_account(link) && !is_handler(link);
+        let is_settled = is_account(own) && own.names_owner()
+            || ownership.stated.contains_key(&table.oid)
+            || !links.clone().any(is_rival);
+        return links
+            .filter(|_| !is_settled)
+            .map(|link| (Doubt::SeveralPeople, link.column))
+            .collect();
+    } else if !ownership.is_open(table) {
+        return Vec::new();
     }
-    candidates.sort_by_key(|(rank, ..)| *rank);
-    candidates.truncate(
-        (evidence.schema.tables.len() / TABLES_PER_QUESTION).saturating_sub(ownership.stated.len()),
-    );
-    for (_, table, options) in candidates {
-        let columns = BTreeSet::from_iter(options.iter().map(|link| link.column.name.as_str()));
-        data_map.retain(|proposal| proposal.item.table != table.name);
-        data_map.push(Proposal {
-            note: format!(
-                "--owner {}={}|none",
-                table.name,
-                Vec::from_iter(columns).join("|")
-            ),
-            ..to_proposal(Topic::Owners, table, Vec::new(), "")
-        });
-    }
+    let is_audited = links.clone().any(is_handler);
+    let linked = links.filter_map(|link| {
+        let doubt = match (is_account(link), evidence.is_shared(link)) {
+            (true, false) if !is_audited => Doubt::Role,
+            (true, is_shared) if !is_shared || link.names_owner() => Doubt::MaybeShared,
+            (false, false) if link.names_parent() => Doubt::MaybePart,
+            _ => return None,
+        };
+        Some((doubt, link.column))
+    });
+    // The sample has already tested the keys that are not numbers.
+    let unknown = table.columns.iter().filter(|column| {
+        column.class() == TypeClass::Number
+            && column.referent().1
+            && table.id_column() != Some(column)
+            && link_to_subject(evidence, table, column).is_some()
+            && table
+                .columns
+                .iter()
+                .any(|c| c.is_personal() || c.is_free_text())
+    });
+    linked
+        .chain(unknown.map(|column| (Doubt::UnknownKey, column)))
+        .collect()
 }
 
 /// Counts the informative columns of a table, and of the ownerless tables that are parts of it.

@@ -234,7 +234,7 @@ impl<'a> Links<'a> {
         }
     }
 
-    fn add(&mut self, link: Link<'a>) {
+    pub fn add(&mut self, link: Link<'a>) {
         let outgoing = self.outgoing.entry(link.child.oid).or_default();
         if !outgoing.iter().any(|other| other.is_same(&link)) {
             outgoing.push(link.clone());
