@@ -4973,9 +4973,11 @@ spec:
                 - region
                 x-kubernetes-list-type: map
               rulesFiles:
-                description: The rules file that is in force for each target with `rulesFrom`.
+                description: >-
+                  The rules file that is in force for each target with `rulesFrom`, followed by
+                  its replacement until that is deployed.
                 items:
-                  description: The last valid rules file of a target.
+                  description: A valid rules file of a target.
                   properties:
                     fingerprint:
                       description: >-
@@ -4984,7 +4986,7 @@ spec:
                       maxLength: 64
                       type: string
                     sha256:
-                      description: SHA-256 digest of the file whose rules are in force.
+                      description: SHA-256 digest of the file, as pinned in `rulesFrom`.
                       maxLength: 64
                       type: string
                     target:
@@ -4997,7 +4999,7 @@ spec:
                   - sha256
                   - target
                   type: object
-                maxItems: 64
+                maxItems: 128
                 type: array
                 x-kubernetes-list-type: atomic
             type: object
