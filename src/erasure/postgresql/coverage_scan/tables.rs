@@ -172,7 +172,10 @@ fn check_listed_child(key: &IncomingKey, covered: &CoveredTables<'_>, report: &m
     };
     let keeps_reference = covered
         .clearing_rules(key.child)
-        .any(|rule| !clears_key(rule));
+        .any(|rule| !clears_key(rule))
+        && !covered.clearing_rules(key.child).any(|rule| {
+            clears_key(rule) && rule.only.is_empty() && can_find_by(rule, &key.columns)
+        });
     match key.action.as_str() {
         "n" | "d" => {}
         "c" => report.add_message(
