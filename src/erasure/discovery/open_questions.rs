@@ -75,7 +75,7 @@ fn link_to_subject<'a>(
 /// Why a table's owner is in doubt, the most urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Doubt {
-    /// It refers to an account in a role that need not be the owner's.
+    /// It refers to an account in a role that need not be the owner's, or cannot outlive an owned row.
     Role,
     /// The guess is one of several people.
     SeveralPeople,
@@ -113,11 +113,15 @@ pub fn select<'a>(evidence: &Evidence<'a>, ownership: &Ownership<'_>) -> Vec<Que
         let doubts = list_doubts(evidence, ownership, table);
         let doubt = doubts.iter().map(|(doubt, _)| *doubt).min()?;
         let content = count_content(evidence, ownership, table);
+        let is_hub = evidence.links.incoming(table.oid).len() > 2;
         let columns = doubts
             .iter()
             .map(|(_, column)| column.name.as_str())
             .collect();
-        (content > 0).then_some(((doubt, Reverse(content)), Question { table, columns }))
+        (content > 0).then_some((
+            (doubt, is_hub, Reverse(content)),
+            Question { table, columns },
+        ))
     }));
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.truncate((tables.len() / TABLES_PER_QUESTION).saturating_sub(ownership.stated.len()));
@@ -135,7 +139,7 @@ fn list_doubts<'a>(
         is_account(link)
             && HANDLING_ROLES
                 .iter()
-                .any(|role| link.role().starts_with(role))
+                .any(|role| link.role().trim_start_matches("user").starts_with(role))
     };
     let links = evidence
         .links
@@ -160,6 +164,7 @@ fn list_doubts<'a>(
         let doubt = match (is_account(link), evidence.is_shared(link)) {
             (true, false) if !is_audited => Doubt::Role,
             (true, is_shared) if !is_shared || link.names_owner() => Doubt::MaybeShared,
+            (false, false) if link.is_declared() && link.is_mandatory() => Doubt::Role,
             (false, false) if link.names_parent() => Doubt::MaybePart,
             _ => return None,
         };

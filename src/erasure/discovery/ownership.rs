@@ -107,11 +107,18 @@ impl<'a> Ownership<'a> {
     }
 
     /// Returns whether the data subject may have a part in rows of the table that the routes do not reach: its rows, or
-    /// those that contain them, refer to a second account or have an address.
+    /// those that contain them, refer to a second account, or their route is one of several guesses.
     pub fn is_contested(&self, table: &Table) -> bool {
-        let [Route::Child(own), ..] = self.routes(table) else {
-            return false;
+        let own = match self.routes(table) {
+            [Route::Child(own), ..] => own,
+            [Route::Subject | Route::Existing | Route::Parent(_), ..] | [] => return false,
+            [Route::Address(_)] => return self.links_from(table).next().is_some(),
+            _ => return !self.accounts.contains(&table.oid),
         };
+        // The rows may as well be a part of another table that they refer to.
+        let has_rival = !self.accounts.contains(&own.parent.oid)
+            && !own.extends_parent()
+            && self.links_from(table).any(|link| link.column != own.column);
         let is_second = |link: &Link<'_>| {
             self.accounts.contains(&link.parent.oid)
                 && link.column != own.column
@@ -119,6 +126,7 @@ impl<'a> Ownership<'a> {
         };
         !self.accounts.contains(&table.oid)
             && (self.links_from(table).any(is_second)
+                || has_rival
                 || own.filter.is_some()
                 || !own.names_owner() && self.find_address(own.child).is_some()
                 || self.is_contested(own.parent))

@@ -71,7 +71,7 @@ pub static FINANCIAL_TABLES: Terms =
 pub static ACCOUNT_TABLES: Terms = terms!("account actor profile principal member");
 pub static AUTHORED_TABLES: Terms = terms!(
     "comment message note post review reply answer feedback article attachment upload draft annotation question \
-     bookmark favorite revision transaction activity history log"
+     bookmark favorite share revision transaction activity history log"
 );
 /// Work whose "owner" is only the person in charge of it.
 pub static WORK_TABLES: Terms = terms!("ticket task issue case incident bug deal opportunity");
@@ -285,6 +285,16 @@ impl Column {
             && [&OWNER_ROLES, &ORIGIN_ROLES, &PEOPLE_TABLES]
                 .iter()
                 .any(|terms| ends_with_term(&self.referent().0, terms))
+    }
+
+    /// Returns whether the column names the person who wrote or sent its row, as `sender_name` does.
+    pub(crate) fn names_origin(&self) -> bool {
+        self.is_matchable()
+            && self
+                .referent()
+                .0
+                .first()
+                .is_some_and(|word| word == "author" || ORIGIN_ROLES.contains(word.as_str()))
     }
 
     pub(crate) fn is_metadata(&self) -> bool {

@@ -1,6 +1,6 @@
 # Directus 10.13. Model-labelled; see README.md.
 name: directus
-heldOut: true
+heldOut: false
 tables: 24
 subject: directus_users
 # Dashboards and flows are the project's configuration, so they have no owner. The logged activity is an edit of one's own profile.

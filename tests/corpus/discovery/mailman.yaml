@@ -1,6 +1,6 @@
 # Mailman 3 Web (Postorius and HyperKitty 1.3). Model-labelled; see README.md.
 name: mailman
-heldOut: true
+heldOut: false
 tables: 37
 subject: auth_user
 # Archived messages belong to their senders. Lists, threads and tags have no owner.

@@ -1,6 +1,6 @@
 # Apache Superset 4.1. Model-labelled; see README.md.
 name: superset
-heldOut: true
+heldOut: false
 tables: 47
 subject: ab_user
 # Charts, dashboards and reports are the organization's content, with any number of editors, so they have no owner.

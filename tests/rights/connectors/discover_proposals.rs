@@ -316,3 +316,24 @@ async fn unknown_owner_stays_an_omission_until_the_user_states_it() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn account_is_deleted_if_one_rule_clears_each_reference_and_other_senders_are_spared() {
+    let schema = "CREATE TABLE users (id int PRIMARY KEY, name text);
+        CREATE TABLE setting (id int PRIMARY KEY, created_by int REFERENCES users (id), changed_by int REFERENCES users (id));
+        CREATE TABLE list (id int PRIMARY KEY, user_id int REFERENCES users (id), name text);
+        CREATE TABLE letter (id int PRIMARY KEY, list_id int NOT NULL REFERENCES list (id), sender_name text);
+        INSERT INTO users (id) VALUES (1), (2); INSERT INTO setting VALUES (1, 1, 1), (2, 1, 2);
+        INSERT INTO list VALUES (1, 1, 'own'); INSERT INTO letter VALUES (1, 1, 'other')";
+    for app in SqlFixture::both(schema).await {
+        let draft = app.discover("--subject users --accept-all", "").unwrap();
+        app.discover("--check -", &draft).unwrap();
+        erase_ok(
+            &*app.connector(&app.target(&to_settings(&draft).to_string()).0),
+            &[identifiers(&[("userId", "1")])],
+        )
+        .await;
+        let sql = "SELECT concat_ws(' ', count(*), count(created_by), sum(changed_by), max(sender_name)) FROM users, setting, letter";
+        assert_eq!(app.query_value(sql).await, "2 0 2 other", "{draft}");
+    }
+}

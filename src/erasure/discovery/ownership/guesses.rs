@@ -99,7 +99,7 @@ impl<'a> Ownership<'a> {
                 || is_authored
                     && ["creat", "report", "posted", "submit"]
                         .iter()
-                        .any(|verb| role.starts_with(verb)) =>
+                        .any(|verb| role.trim_start_matches("user").starts_with(verb)) =>
             {
                 Some(2)
             }
@@ -155,6 +155,8 @@ impl<'a> Ownership<'a> {
                 && link.is_joinable()
                 && self.is_owned(link.child)
                 && role.is_some_and(|role| JOINT_OWNERS.contains(role.as_str()))
+// The owners of something that much else refers to only manage it.
+&& (role.is_some_and(|role| role != "owner") || self.count_referrers(table) < 3)
         };
         let link = self
             .evidence
@@ -181,29 +183,32 @@ impl<'a> Ownership<'a> {
             .collect()
     }
 
+    /// Returns whether the rows come from a person of their own, such as a guest who comments on the data subject's post.
+    fn has_author(&self, table: &Table) -> bool {
+        let names_author = |column: &Column| {
+            let (words, is_key) = column.referent();
+            let is_guest = words
+                .first()
+                .is_some_and(|word| ["guest", "author", "visitor"].contains(&word.as_str()));
+            column.names_origin()
+                || is_key && words == ["owner"]
+                || column.is_personal()
+                    && (is_guest || AUTHORED_TABLES.contains(table.noun().as_str()))
+        };
+        let mut people = self
+            .links_from(table)
+            .filter(|link| link.parent.holds_people() || self.accounts.contains(&link.parent.oid));
+        table.columns.iter().any(names_author)
+            || people.any(|link| {
+                (link.names_owner() || link.column.names_owner()) && link.is_mandatory()
+                    || link.role().contains("creat")
+                    || link.role().ends_with("by") && table.columns.iter().any(Column::is_free_text)
+            })
+    }
+
     /// Finds the owned row that the rows of a table are a part of. Weaker links wait until no stronger one is left.
     pub(super) fn find_container(&self, table: &Table, max_rank: u8) -> Option<Vec<Route<'a>>> {
-        // A guest who comments on the data subject's post has no account.
-        let has_author = AUTHORED_TABLES.contains(table.noun().as_str())
-            && table.columns.iter().any(Column::is_personal)
-            || table
-                .columns
-                .iter()
-                .any(|c| c.referent() == (vec!["owner".to_owned()], true))
-            || table.columns.iter().any(|c| {
-                c.is_personal()
-                    && c.referent()
-                        .0
-                        .first()
-                        .is_some_and(|word| ["guest", "author", "visitor"].contains(&word.as_str()))
-            })
-            || self.links_from(table).any(|link| {
-                (link.parent.holds_people() || self.accounts.contains(&link.parent.oid))
-                    && ((link.names_owner() || link.column.names_owner()) && link.is_mandatory()
-                        || link.role().starts_with("creat")
-                        || link.role().ends_with("by")
-                            && table.columns.iter().any(Column::is_free_text))
-            });
+        let has_author = self.has_author(table);
         // A composite key can include the column of the parent's owner.
         let names_owner = |link: &Link<'_>| match self.routes(link.parent) {
             [Route::Child(own)] => {
@@ -274,10 +279,17 @@ impl<'a> Ownership<'a> {
     pub(super) fn find_address(&self, table: &'a Table) -> Option<Vec<Route<'a>>> {
         let is_address = |c: &&Column| {
             self.evidence.is_address(table, c)
-                && (table.is_own_contact(c) || ["address", "recipient"].contains(&c.name.as_str()))
+                && (table.is_own_contact(c)
+                    || ["address", "recipient"].contains(&c.name.as_str())
+                    || c.names_origin())
         };
-        let is_personal =
-            self.count_referrers(table) < 2 && !SHARED_TABLES.contains(table.noun().as_str());
+        let is_personal = (self.count_referrers(table) < 2
+            || table
+                .columns
+                .iter()
+                .filter(is_address)
+                .any(Column::names_origin))
+            && !SHARED_TABLES.contains(table.noun().as_str());
         Some(vec![Route::Address(
             table
                 .columns
