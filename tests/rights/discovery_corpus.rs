@@ -13,7 +13,7 @@ use crate::connectors::sql_fixture::{SqlFixture, to_settings};
 use crate::connectors::suite::{ExportItem, export_ok, identifiers};
 use crate::verification::deployment::Deployment;
 
-const ANSWER_KEYS: [&str; 20] = [
+const ANSWER_KEYS: [&str; 23] = [
     include_str!("../corpus/discovery/roundcube.yaml"),
     include_str!("../corpus/discovery/mediawiki.yaml"),
     include_str!("../corpus/discovery/oscar.yaml"),
@@ -34,6 +34,9 @@ const ANSWER_KEYS: [&str; 20] = [
     include_str!("../corpus/discovery/directus.yaml"),
     include_str!("../corpus/discovery/mailman.yaml"),
     include_str!("../corpus/discovery/superset.yaml"),
+    include_str!("../corpus/discovery/keystone.yaml"),
+    include_str!("../corpus/discovery/kratos.yaml"),
+    include_str!("../corpus/discovery/litellm.yaml"),
 ];
 const SUBJECT: i32 = 7;
 const MIN_ERASED: f64 = 0.96;
@@ -328,7 +331,7 @@ pub fn assert_acceptable(results: &[BenchResult]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "make soak: installs 20 applications"]
+#[ignore = "make soak: installs 23 applications"]
 async fn erasure_on_real_schemas_survives_a_search_of_the_whole_database() {
     let results = evaluate().await;
     print!("{}", format_table(&results));
