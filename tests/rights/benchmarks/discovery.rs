@@ -49,5 +49,5 @@ async fn drafts() {
     results.push(measure_thousand_tables().await);
     print!("\n{}", format_table(&results));
     write_results(&results);
-    assert_acceptable(&results);
+    assert_acceptable(&results, &[]);
 }
