@@ -53,7 +53,7 @@ pub struct DiscoverCommand {
     accept_all: bool,
 
     /// Column that leads to the owner of a table's rows, or `none` if they belong to no data subject. Answers or corrects a draft. Can be repeated.
-    #[arg(long, value_name = "TABLE=COLUMN", conflicts_with = "manifests")]
+    #[arg(long, value_name = "TABLE=COLUMN", conflicts_with_all = ["check", "dry_run"])]
     owner: Vec<String>,
 
     /// Read the first rows of each table to find links and personal data. The rows reach this machine, so it must be in a permitted region.

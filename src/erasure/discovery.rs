@@ -217,10 +217,7 @@ fn plan<'a>(
         .select_tables(|table| existing.reach.graph.has_own_rows(table.oid) && !is_kept(table.oid));
     let guessed = Ownership::new(evidence, &erased, &decided, stated.clone());
     guessed.check_stated()?;
-    let questions = match options.existing {
-        Some(_) => Vec::new(),
-        None => open_questions::select(evidence, &guessed),
-    };
+    let questions = open_questions::select(evidence, &guessed);
     stated.extend(questions.iter().map(|question| (question.table.oid, None)));
     let ownership = Ownership::new(evidence, &erased, &decided, stated);
     let deleted = existing.select_tables(|table| existing.reach.deletes_from(table.oid));

@@ -25,7 +25,8 @@ pub fn parse_answers<'a>(
     schema: &'a Schema,
     answers: &[String],
 ) -> Result<StatedOwners<'a>, DraftError> {
-    let parse = |answer: &String| {
+    let mut stated = StatedOwners::new();
+    for answer in answers {
         let fail = |cause: &str| DraftError(format!("--owner {answer}: {cause}"));
         let (table, column) = answer
             .rsplit_once('=')
@@ -33,12 +34,13 @@ pub fn parse_answers<'a>(
         let table = schema
             .find_table(table)
             .ok_or_else(|| fail("there is no such table (names are case-sensitive)"))?;
-        match table.column(column) {
-            None if column != "none" => Err(fail("the table has no such column")),
-            column => Ok((table.oid, column)),
+        if table.column(column).is_none() && column != "none" {
+            return Err(fail("the table has no such column"));
+        } else if stated.insert(table.oid, table.column(column)).is_some() {
+            return Err(fail("give one answer for each table"));
         }
-    };
-    answers.iter().map(parse).collect()
+    }
+    Ok(stated)
 }
 
 /// Returns a link to the data subjects for each stated column that has none.

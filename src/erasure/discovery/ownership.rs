@@ -175,6 +175,9 @@ impl<'a> Ownership<'a> {
         for table in &self.evidence.schema.tables {
             let cause = match (self.stated.get(&table.oid), self.routes(table)) {
                 (Some(_), [Route::Subject]) => "this is the table of data subjects",
+                (Some(_), _) if self.decided.contains(&table.oid) => {
+                    "the table already has a rule or a declaration. Remove that first"
+                }
                 (Some(Some(_)), []) => {
                     "the column has no known link to a data subject's rows. Add --sample, state the owner of the table that it refers to, or write the rule yourself"
                 }

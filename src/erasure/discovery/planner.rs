@@ -317,7 +317,7 @@ impl<'a> Planner<'a> {
                     selections.push((
                         topic,
                         select_by_address(table, column),
-                        Some(evidence).filter(|_| profile.count > 0),
+                        Some(evidence).filter(|_| profile.count_subject_keys() > 0),
                     ));
                 }
                 Route::Parent(link) | Route::Joint(link) => selections.push((

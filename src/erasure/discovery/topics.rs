@@ -76,7 +76,7 @@ impl Topic {
             Self::NewColumns => "Should these columns be cleared too?",
             Self::OtherSubjects => "The rows that no rule selects are other people's.",
             Self::Owners => {
-                "Do these rows belong to the person whom a column leads to? Only you can tell: draft again with one --owner for each table."
+                "Do these rows belong to the person whom a column leads to? Only you can tell: run discover again with one --owner for each table."
             }
             Self::Mentions => {
                 "Sampled values name data subjects here, in rows that their erasure may not reach. Add a rule if you can."

@@ -239,3 +239,25 @@ async fn erasure_waits_while_an_unmapped_table_may_hold_user_names() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn second_rule_clears_a_row_whose_link_the_first_one_clears() {
+    let schema = "CREATE TABLE users (id int PRIMARY KEY); INSERT INTO users VALUES (1);
+        CREATE TABLE orders (id int PRIMARY KEY, user_id int REFERENCES users (id), name text, street text); INSERT INTO orders VALUES (1, 1, 'a', 'b')";
+    let rules = "{dataMap: [], erase: [{table: users, where: {id: userId}}, {table: orders, where: {user_id: userId}, clearColumns: [user_id, name]},
+        {table: orders, where: {user_id: userId}, clearColumns: [street]}]}";
+    for fixture in SqlFixture::both(schema).await {
+        assert_eq!(fixture.findings(rules).await, "");
+        erase_ok(
+            &*fixture.connector(&fixture.target(rules).0),
+            &[identifiers(&[("userId", "1")])],
+        )
+        .await;
+        assert_eq!(
+            fixture
+                .query_value("SELECT concat_ws(' ', id, user_id, name, street) FROM orders")
+                .await,
+            "1"
+        );
+    }
+}

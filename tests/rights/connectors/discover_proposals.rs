@@ -289,6 +289,15 @@ async fn unknown_owner_stays_an_omission_until_the_user_states_it() {
             .await
             .contains("hooks!")
     );
+    assert_eq!(
+        app.discover("--sample --accept-all --update -", &open)
+            .unwrap(),
+        open
+    );
+    let updated = app
+        .discover("--accept-all --owner hooks=creator_id --update -", &open)
+        .unwrap();
+    app.discover("--check -", &updated).unwrap();
     for (answer, expected) in [
         (
             "hooks=creator_id",
@@ -304,6 +313,7 @@ async fn unknown_owner_stays_an_omission_until_the_user_states_it() {
     for (answer, expected) in [
         ("hooks", "write TABLE=COLUMN"),
         ("hook=id", "no such table"),
+        ("hooks=none --owner hooks=creator_id", "one answer"),
         ("hooks=x", "no such column"),
         ("hooks=url", "no known link"),
         ("users=none", "table of data subjects"),
