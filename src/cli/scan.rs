@@ -103,7 +103,7 @@ impl ScanCommand {
             .context("failed to parse the gateway's response")?;
         ensure!(
             !scans.is_empty(),
-            "no target has a content scan: set contentScan in a PostgreSQL or MySQL target"
+            "no target has a content scan: set contentScan in a PostgreSQL or MySQL target. The desk shows earlier findings"
         );
         let names = Vec::from_iter(scans.iter().map(|scan| scan.target.clone())).join(", ");
         scans.retain(|scan| {
@@ -120,8 +120,10 @@ impl ScanCommand {
 }
 
 fn exit_status(scans: &[ScanStatus]) -> u8 {
+    // The findings of a failed scan are those of an earlier one.
     if scans
         .iter()
+        .filter(|scan| scan.error.is_none())
         .flat_map(|scan| &scan.findings)
         .any(|finding| finding.dismissed_by.is_none())
     {

@@ -23,6 +23,7 @@ use jiff::{SignedDuration, Timestamp};
 pub use self::hash_index::HashIndex;
 pub use self::matcher::{KeyedHash, KeyedHasher, hash_prefix};
 use self::matcher::{Matcher, RangeMatches};
+pub(crate) use self::plan::find_sign_up_columns;
 use self::plan::{Planner, TablePlan, classify_identifiers};
 use self::ranges::TableRanges;
 use self::reader::ContentReader;
@@ -30,7 +31,7 @@ use crate::bisection::ConnectorError;
 use crate::connector::Connector;
 use crate::data_map::declarations::Declarations;
 use crate::reach::Reach;
-use crate::schema::{Column, Table, TableKind, TypeClass};
+use crate::schema::{Column, Table, TableKind};
 use crate::target_check::TargetContext;
 use domicile_api::names::rights::scanner;
 use domicile_api::rights_targets::SubjectData;
@@ -58,6 +59,9 @@ pub trait ScanLedger: Sync {
         &self,
         hashes: BTreeSet<KeyedHash>,
     ) -> BoxFuture<'_, Result<BTreeMap<KeyedHash, Erasure>, TargetError>>;
+
+    /// Returns the identifiers of the deletion requests that are still open.
+    fn list_erasing(&self) -> BoxFuture<'_, Result<HashIndex, TargetError>>;
 
     /// Called after each range.
     fn record_checkpoint(&self, checkpoint: &ScanCheckpoint);
@@ -141,12 +145,11 @@ pub async fn scan(
     if let Some(grant) = &schema.missing_grant {
         scan.limit(format!("the database user may not see all tables: {grant}"));
     }
-    let sign_ups = target
-        .system
-        .content_scan()
-        .map(|settings| settings.signed_up_at.clone());
-    scan.read_all_accounts(&sign_ups.unwrap_or_default())
-        .await?;
+    let sign_ups = find_sign_up_columns(&reach, target)
+        .map_err(|detail| TargetError::new(FailureReason::Missing, detail))?;
+    scan.read_all_accounts(&sign_ups).await?;
+    // In this order, an account that is erased meanwhile is in at least one of the two.
+    scan.matcher.set_erasing(ledger.list_erasing().await?);
     scan.read_tables().await?;
     Ok(scan.state)
 }
@@ -195,31 +198,9 @@ impl<'a> Scan<'a> {
     /// Indexes the current data subjects, and finds those who have signed up again.
     async fn read_all_accounts(
         &mut self,
-        sign_ups: &BTreeMap<String, String>,
+        times: &BTreeMap<u32, &Column>,
     ) -> Result<(), TargetError> {
         let reach = self.planner.reach;
-        let mut times = BTreeMap::new();
-        for (name, column) in sign_ups {
-            let tables = reach
-                .schema
-                .tables
-                .iter()
-                .filter(|t| reach.name(t) == *name)
-                .chain(reach.schema.find_table(name));
-            let found = Vec::from_iter(tables.filter_map(|t| {
-                Some((
-                    t.oid,
-                    t.column(column).filter(|c| c.class() == TypeClass::Time)?,
-                ))
-            }));
-            if found.is_empty() {
-                let detail = format!(
-                    "there is no date or timestamp column {name}.{column}: correct contentScan.signedUpAt"
-                );
-                return Err(TargetError::new(FailureReason::Missing, detail));
-            }
-            times.extend(found);
-        }
         let subjects = reach.subject_table().map(|table| reach.name(table));
         if subjects.is_none() {
             self.limit(
@@ -339,7 +320,7 @@ impl<'a> Scan<'a> {
             }
         }
         self.state.progress.tables = tables.len();
-        for (index, table) in tables.into_iter().enumerate() {
+        for (index, table) in tables.iter().copied().enumerate() {
             let position = (table.schema.clone(), table.bare_name.clone());
             if position > self.state.table {
                 (self.state.table, self.state.cursor) = (position, Vec::new());
@@ -353,7 +334,10 @@ impl<'a> Scan<'a> {
                 Err(error) => self.mark_unread(table, error.failure.detail),
             }
         }
-        self.state.progress.tables_done = self.state.progress.tables;
+        self.state.progress.tables_done = tables
+            .iter()
+            .filter(|table| !self.state.unread.contains(&table.name))
+            .count();
         Ok(())
     }
 
@@ -439,27 +423,29 @@ impl<'a> Scan<'a> {
                 .iter()
                 .filter(|suspect| suspect.column == index)
             {
-                let mut confirmed = suspect.hashes.iter().filter_map(|hash| erasures.get(hash));
-                let Some(erasure) =
-                    confirmed.find(|erasure| self.started_at.duration_since(erasure.at) >= grace)
-                else {
+                let confirmed = suspect.hashes.iter().filter_map(|hash| erasures.get(hash));
+                let requests = BTreeSet::from_iter(
+                    confirmed
+                        .filter(|erasure| self.started_at.duration_since(erasure.at) >= grace)
+                        .map(|erasure| erasure.request),
+                );
+                if requests.is_empty() {
                     continue;
-                };
-                let fingerprint = hash_prefix(&(self.matcher.keyed_hash)(
-                    &erasure.request.to_string(),
-                    &suspect.row_key,
-                ));
+                }
+                let keyed_hash = self.matcher.keyed_hash;
                 let Some(LocatedFinding { finding, row_keys }) =
                     self.find_or_add(FindingKind::ErasedSubjects, table, column.column)
                 else {
                     break;
                 };
                 finding.rows += 1;
-                finding.fingerprint = finding.fingerprint.wrapping_add_unsigned(fingerprint);
-                if finding.requests.len() < MAX_REQUESTS
-                    && !finding.requests.contains(&erasure.request)
-                {
-                    finding.requests.push(erasure.request);
+                for request in requests {
+                    let hash = hash_prefix(&keyed_hash(&request.to_string(), &suspect.row_key));
+                    finding.fingerprint = finding.fingerprint.wrapping_add_unsigned(hash);
+                    if finding.requests.len() < MAX_REQUESTS && !finding.requests.contains(&request)
+                    {
+                        finding.requests.push(request);
+                    }
                 }
                 if row_keys.len() < MAX_ROW_KEYS && !suspect.row_key.is_empty() {
                     row_keys.push(suspect.row_key.clone());

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use crate::connector::Connector;
+use crate::content_scan::find_sign_up_columns;
 use crate::coverage::merge_omissions;
 use crate::guards::TargetVersion;
 use crate::reach::{BoundRules, Reach};
@@ -145,6 +146,12 @@ fn check_schema(
     let bound = context.bind(schema, rules);
     let reach = Reach::new(schema, &bound);
     findings.extend(check_join_types(&reach));
+    if let Err(detail) = find_sign_up_columns(&reach, context.target) {
+        findings.push(Finding {
+            suspected: true,
+            ..Finding::new(Severity::Advice, detail)
+        });
+    }
     match &rules.data_map {
         Some(entries) => {
             merge_omissions(findings, guessed_omissions::check_triggers(&reach));

@@ -207,9 +207,23 @@ impl Ledger {
 
 impl ScanLease<'_> {
     /// Passes the first 8 bytes of each hash that may belong to an erased data subject to `visit`.
-    pub async fn list_erased(&self, mut visit: impl FnMut(&[u8])) -> Result<(), LedgerError> {
+    pub async fn list_erased(&self, visit: impl FnMut(&[u8])) -> Result<(), LedgerError> {
         // A purge moves hashes from the first source to the second.
-        for source in ["closed", "purged", "exact"] {
+        self.list_hashes(&["closed", "purged", "exact"], visit)
+            .await
+    }
+
+    /// Like [`Self::list_erased`], for the deletion requests that are still open.
+    pub async fn list_erasing(&self, visit: impl FnMut(&[u8])) -> Result<(), LedgerError> {
+        self.list_hashes(&["open"], visit).await
+    }
+
+    async fn list_hashes(
+        &self,
+        sources: &[&str],
+        mut visit: impl FnMut(&[u8]),
+    ) -> Result<(), LedgerError> {
+        for source in sources {
             let mut after: Option<String> = None;
             loop {
                 let rows = self

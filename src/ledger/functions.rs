@@ -78,7 +78,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (50, "ae80e812cf0c7d26");
+    const VERSION_AND_DIGEST: (i32, &str) = (50, "feea0365f56524da");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES.iter().copied());

@@ -57,6 +57,18 @@ impl ScanLedger for RunningScan<'_> {
         .boxed()
     }
 
+    fn list_erasing(&self) -> BoxFuture<'_, Result<HashIndex, TargetError>> {
+        async move {
+            let mut index = HashIndex::default();
+            self.lease
+                .list_erasing(|hash| index.insert(hash_prefix(hash), 0))
+                .await
+                .map_err(ledger_error)?;
+            Ok(index)
+        }
+        .boxed()
+    }
+
     fn record_checkpoint(&self, checkpoint: &ScanCheckpoint) {
         *self.unsaved.lock().unwrap_or_else(PoisonError::into_inner) = Some(checkpoint.clone());
     }

@@ -56,6 +56,10 @@ impl HashIndex {
             .filter(|tag| *tag <= TAG_MASK)
     }
 
+    pub(super) fn contains(&self, hash: u64) -> bool {
+        self.len > 0 && self.tags(hash).next().is_some()
+    }
+
     pub(super) fn len(&self) -> usize {
         self.len
     }

@@ -62,6 +62,8 @@ pub struct ValueMatches {
     /// The local hash of each token.
     pub tokens: Vec<u64>,
     pub erased: Vec<KeyedHash>,
+    /// Whether it names someone whose account is gone, but whose deletion request is still open.
+    is_erasing: bool,
 }
 
 pub struct Matcher<'a> {
@@ -69,6 +71,8 @@ pub struct Matcher<'a> {
     names: &'a NamesByKind,
     pub keyed_hash: KeyedHasher<'a>,
     erased: HashIndex,
+    /// The identifiers of open deletion requests.
+    erasing: HashIndex,
     /// The local hashes of current data subjects' identifiers, each tagged with its account.
     pub current: HashIndex,
     /// The identifiers that make up the tag of an account.
@@ -97,6 +101,7 @@ impl<'a> Matcher<'a> {
             keyed_hash,
             erased,
             current: HashIndex::default(),
+            erasing: HashIndex::default(),
             account_key: Vec::new(),
             held: BTreeSet::new(),
             placeholders: BTreeSet::new(),
@@ -104,6 +109,11 @@ impl<'a> Matcher<'a> {
             memo: vec![0; MEMO_SLOTS],
             found: ValueMatches::default(),
         }
+    }
+
+    pub fn set_erasing(&mut self, erasing: HashIndex) {
+        self.erasing = erasing;
+        self.memo.fill(0);
     }
 
     pub fn account_tag(&self, key: &[&str]) -> u64 {
@@ -127,6 +137,7 @@ impl<'a> Matcher<'a> {
     pub fn match_value(&mut self, plan: &ColumnPlan<'_>, value: &str) {
         self.found.tokens.clear();
         self.found.erased.clear();
+        self.found.is_erasing = false;
         if value.is_empty() || self.placeholders.contains(value) {
             return;
         }
@@ -154,7 +165,7 @@ impl<'a> Matcher<'a> {
         let slot = self
             .memo
             .get_mut(memo_key as usize % MEMO_SLOTS)
-            .filter(|slot| **slot != memo_key && self.erased.len() > 0);
+            .filter(|slot| **slot != memo_key && self.erased.len() + self.erasing.len() > 0);
         let Some(slot) = slot else { return local };
         *slot = memo_key;
         // Earlier releases hashed a value as it was written.
@@ -168,7 +179,11 @@ impl<'a> Matcher<'a> {
                 .flatten()
                 .map(|form| (self.keyed_hash)(hashed_name, form))
             {
-                if self.erased.tags(hash_prefix(&hash)).next().is_some()
+                if self.erasing.contains(hash_prefix(&hash)) && !self.current.contains(local) {
+                    self.found.is_erasing = true;
+                    *slot = 0;
+                }
+                if self.erased.contains(hash_prefix(&hash))
                     && !self.held.contains(&(name, normalize(value)))
                 {
                     self.found.erased.push(hash);
@@ -209,13 +224,16 @@ impl<'a> Matcher<'a> {
                     && (1..MAX_TAGS).contains(&self.current.tags(**token).count())
             };
             let mut current = self.found.tokens.iter().filter(is_current).peekable();
-            if current.peek().is_none() && self.found.erased.is_empty() {
+            let is_erasing = self.found.is_erasing && column.declared == SubjectData::None;
+            if current.peek().is_none() && !is_erasing && self.found.erased.is_empty() {
                 continue;
             }
             matches.needs_owners |= row.len() < plan.expressions.len();
             let erasing = || owners().filter(|(path, _)| path.erases(&column.column.name));
             if current
                 .any(|token| !erasing().any(|(path, values)| self.is_owner(*token, path, values)))
+                || is_erasing
+                    && !erasing().any(|(path, values)| self.has_open_request(path, values))
             {
                 *matches.uncovered.entry(index).or_default() += 1;
             }
@@ -260,6 +278,20 @@ impl<'a> Matcher<'a> {
                 .any(has_account),
             None => values.iter().all(|value| !value.is_empty()),
         }
+    }
+
+    /// Returns whether an open deletion request may reach the row whose owner `values` name.
+    fn has_open_request(&self, path: &OwnerPath<'_>, values: &[&str]) -> bool {
+        path.identifiers
+            .iter()
+            .zip(values)
+            .all(|((name, _), value)| {
+                let value = self.canonical(name, value);
+                self.scheme.names(name).any(|name| {
+                    self.erasing
+                        .contains(hash_prefix(&(self.keyed_hash)(name, &value)))
+                })
+            })
     }
 
     fn is_held(&self, path: &OwnerPath<'_>, values: &[&str]) -> bool {

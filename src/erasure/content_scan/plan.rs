@@ -13,6 +13,7 @@ use crate::schema::{Column, Table, TypeClass};
 use domicile_api::rights_targets::{ComparisonMode, SubjectData};
 use domicile_api::rights_workflow::{AcceptedBecause, AcceptedOmission};
 use domicile_requests::identifier_scheme::IdentifierScheme;
+use domicile_requests::workflow_file::Target;
 
 /// The identifiers that can have each kind of token as their value.
 pub type NamesByKind = BTreeMap<TokenKind, Vec<String>>;
@@ -72,6 +73,40 @@ pub fn classify_identifiers(
         }
     }
     names
+}
+
+/// Returns the columns of `contentScan.signedUpAt` by the OIDs of their tables, or why one is wrong.
+pub fn find_sign_up_columns<'a>(
+    reach: &Reach<'a>,
+    target: &Target,
+) -> Result<BTreeMap<u32, &'a Column>, String> {
+    let mut times = BTreeMap::new();
+    for (name, column) in target
+        .system
+        .content_scan()
+        .into_iter()
+        .flat_map(|settings| &settings.signed_up_at)
+    {
+        let tables = reach
+            .schema
+            .tables
+            .iter()
+            .filter(|t| reach.name(t) == *name)
+            .chain(reach.schema.find_table(name));
+        let found = Vec::from_iter(tables.filter_map(|t| {
+            Some((
+                t.oid,
+                t.column(column).filter(|c| c.class() == TypeClass::Time)?,
+            ))
+        }));
+        if found.is_empty() {
+            return Err(format!(
+                "there is no date or timestamp column {name}.{column}: correct contentScan.signedUpAt"
+            ));
+        }
+        times.extend(found);
+    }
+    Ok(times)
 }
 
 /// A row has the values of `columns`, then those of the key, the retention flag and the owners.

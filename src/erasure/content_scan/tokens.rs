@@ -14,6 +14,10 @@ pub enum TokenKind {
 /// The limits of RFC 5321.
 const MAX_LOCAL_CHARS: usize = 64;
 const MAX_DOMAIN_CHARS: usize = 255;
+const FILE_EXTENSIONS: [&str; 16] = [
+    "csv", "eml", "gz", "html", "jpeg", "jpg", "json", "log", "mbox", "pdf", "png", "tar", "txt",
+    "xlsx", "xml", "zip",
+];
 const UUID_LENGTH: usize = 36;
 /// The scripts from here on put no space between words, so they end an address.
 const FIRST_CJK_CHAR: char = '\u{2e80}';
@@ -26,6 +30,9 @@ pub fn extract(text: &str, kinds: &[TokenKind], mut visit: impl FnMut(TokenKind,
         match kind {
             TokenKind::Email => memchr_iter(b'@', text.as_bytes())
                 .filter_map(|at| email_at(&text, at))
+                .flat_map(|address| {
+                    std::iter::successors(Some(address), |address| strip_trailer(address))
+                })
                 .for_each(visit),
             TokenKind::Uuid => memchr_iter(b'-', text.as_bytes())
                 .filter_map(|at| uuid_at(&text, at))
@@ -109,6 +116,14 @@ fn email_at(text: &str, at: usize) -> Option<&str> {
         .filter(|_| !local.is_empty() && domain.contains('.'))
 }
 
+/// Removes a last label that is a file extension or starts a sentence. Any other makes it another person's address.
+fn strip_trailer(address: &str) -> Option<&str> {
+    let (rest, label) = address.rsplit_once('.')?;
+    let is_word = label.starts_with(char::is_uppercase) && label.ends_with(char::is_lowercase);
+    ((is_word || FILE_EXTENSIONS.contains(&label)) && rest.split_once('@')?.1.contains('.'))
+        .then_some(rest)
+}
+
 /// Returns the UUID whose first hyphen is at `at`.
 fn uuid_at(text: &str, at: usize) -> Option<&str> {
     let candidate = text.get(at.checked_sub(8)?..)?.get(..UUID_LENGTH)?;
@@ -185,6 +200,10 @@ mod tests {
                 "a@x.de|b@x.de|c+1@x.de",
             ),
             ("请联系li@x.cn谢谢", "li@x.cn"),
+            (
+                "out/a@x.de.csv b@x.de.Then",
+                "a@x.de.csv|a@x.de|b@x.de.Then|b@x.de",
+            ),
             (r"\xff006140782e646500", "a@x.de"),
             (
                 r#"{"\\x6140782e6465",NULL,"\\x6240782e6465"}"#,

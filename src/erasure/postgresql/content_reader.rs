@@ -30,7 +30,7 @@ const TABLE_STATE_SQL: &str = "SELECT max(pg_relation_size(c.oid)) / current_set
        WHEN bool_or(c.relkind = 'f') THEN 'a partition is on another server' \
          WHEN current_setting('server_version_num')::int < 140000 THEN 'the content scan requires PostgreSQL 14 or later' \
          WHEN pg_is_in_recovery() AND bool_or(c.relpersistence = 'u') THEN 'a standby has no unlogged tables' \
-         WHEN NOT has_table_privilege($1::regclass, 'SELECT') THEN 'the scan''s role lacks SELECT on it' \
+         WHEN NOT has_table_privilege($1::regclass, 'SELECT') THEN 'the scan''s role lacks SELECT on it: grant that, or in a store scan again in a minute' \
          WHEN row_security_active($1::regclass) THEN 'the scan''s role needs BYPASSRLS to see all rows' END, \
        EXISTS (SELECT FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND datid IS NOT NULL AND usesysid IS NOT NULL \
          AND (backend_xid IS NOT NULL OR backend_xmin IS NOT NULL)) \

@@ -109,7 +109,7 @@ END
 $$;
 
 -- Returns one page of the first 8 bytes of every hash that may belong to an erased data subject, concatenated, and the
--- value of `after` for the next page. `source` is `closed`, `purged` or `exact`, as in gateway.look_up_keys.
+-- value of `after` for the next page. `source` is `closed`, `purged` or `exact`, as in gateway.look_up_keys, or `open`.
 CREATE OR REPLACE FUNCTION worker.list_erased(source text, after text, OUT prefixes bytea, OUT next text)
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE
@@ -123,6 +123,12 @@ BEGIN
         last_id := coalesce(next, repeat('f', 32));
         SELECT string_agg(substring(i.search_hash FOR 8), '') INTO prefixes FROM ledger.closed c JOIN ledger.subject_index i ON i.request = c.id
         WHERE c.id BETWEEN first_id AND last_id AND i.request BETWEEN first_id AND last_id AND c.kind = 'deletion';
+    ELSIF source = 'open' THEN
+        SELECT r.id INTO next FROM ledger.request r WHERE r.id > first_id ORDER BY r.id OFFSET page_size LIMIT 1;
+        last_id := coalesce(next, repeat('f', 32));
+        SELECT string_agg(substring(i.search_hash FOR 8), '') INTO prefixes FROM ledger.request r JOIN ledger.subject_index i ON i.request = r.id
+        WHERE r.id BETWEEN first_id AND last_id AND i.request BETWEEN first_id AND last_id
+          AND r.kind = 'deletion' AND r.state <> 'awaiting-approval' AND NOT i.shared;
     ELSIF source = 'purged' THEN
         SELECT s.request INTO next FROM ledger.suppression s WHERE s.request > first_id ORDER BY s.request OFFSET page_size LIMIT 1;
         last_id := coalesce(next, repeat('f', 32));

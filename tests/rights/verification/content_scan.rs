@@ -87,8 +87,13 @@ async fn false_declaration_holds_requests_until_the_map_is_corrected() {
         shop.scan_findings().await,
         ["UncoveredIdentifiers event.payload 1"]
     );
-    let id = shop.submit(json!({"email": "bob@example.com"})).await;
+    let id = shop.submit(json!({"email": "eva@example.com"})).await;
     shop.wait_for_state(&id, "in-review").await.unwrap();
+    // Her account is gone, and her request has not closed.
+    assert_eq!(
+        shop.scan_findings().await,
+        ["UncoveredIdentifiers event.payload 1"]
+    );
 
     shop.ledger.kube.grant("reader", &["get", "list"]);
     shop.change(&app, &RULES.replace("None", "Possible"));
@@ -142,6 +147,7 @@ async fn unreadable_table_keeps_its_findings_and_makes_the_scan_partial() {
     assert_eq!(partial.findings, findings);
 
     app.execute("ALTER TABLE customer DROP created_at").await;
+    assert!(app.findings(RULES).await.contains("signedUpAt?"));
     let failed = shop.scan().await;
     assert!(
         failed
@@ -282,4 +288,25 @@ async fn new_rules_outdate_a_scan_and_a_rename_keeps_its_findings() {
         "SELECT FROM ledger.all_findings() WHERE target = 'store' AND findings::text ~ 'content scan'",
     )
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rule_that_is_added_for_a_finding_releases_the_waiting_request() {
+    let app = SqlFixture::postgresql(&format!(
+        r#"{SHOP}; INSERT INTO event VALUES (1, '{{"by": 1, "to": "eva@example.com"}}')"#
+    ))
+    .await;
+    let mut shop = Deployment::start(&app, RULES).await;
+    shop.scan().await;
+    let id = shop.submit(json!({"email": "eva@example.com"})).await;
+    shop.wait_for_state(&id, "in-review").await.unwrap();
+    shop.change(
+        &app,
+        &RULES.replace(
+            "erase: [",
+            "erase: [{table: event, follow: {payload: customer}, jsonPath: by}, ",
+        ),
+    );
+    shop.wait_for_state(&id, "closed").await.unwrap();
+    assert_eq!(app.query_value("SELECT count(*) FROM event").await, "0");
 }

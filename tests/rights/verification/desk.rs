@@ -74,7 +74,7 @@ impl Deployment {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn finding_is_a_task_until_it_is_dismissed_and_returns_with_new_rows() {
+async fn finding_is_a_task_until_it_is_dismissed_and_returns_with_another_subject() {
     const TASK: &str = "Erased data subjects were found in shop";
     let (app, mut shop) = Deployment::with_finding().await;
     let (page, csv) = (
@@ -111,7 +111,18 @@ async fn finding_is_a_task_until_it_is_dismissed_and_returns_with_new_rows() {
     assert_eq!(shop.scan().await.open_tasks().count(), 0);
     assert!(!shop.page("/").await.contains(TASK));
 
-    app.execute("UPDATE event SET id = 9 WHERE id = 7").await;
+    assert!(
+        shop.page("/data-map.csv")
+            .await
+            .contains("(rows: 1), dismissed")
+    );
+    shop.erase(json!({"email": "bob@example.com"}))
+        .await
+        .unwrap();
+    app.execute(
+        r#"UPDATE event SET payload = '["eva@example.com", "bob@example.com"]' WHERE id = 7"#,
+    )
+    .await;
     assert_eq!(shop.post("/data-map/shop", "").await.status, 303);
     shop.wait_for_row("SELECT FROM ledger.scan_finding WHERE dismissed_by IS NULL")
         .await;

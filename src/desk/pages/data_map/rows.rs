@@ -180,11 +180,13 @@ pub(super) fn format_row(table: &MappedTable, scan: Option<&ScanStatus>) -> [Str
     let findings = scan
         .iter()
         .flat_map(|scan| &scan.findings)
-        .filter(|f| f.dismissed_by.is_none() && is_here(&f.table));
+        .filter(|f| is_here(&f.table));
     let findings = findings.map(|finding| match finding.kind {
         FindingKind::ErasedSubjects => format!(
-            "Erased data subjects in {} (rows: {})",
-            finding.column, finding.rows
+            "Erased data subjects in {} (rows: {}){}",
+            finding.column,
+            finding.rows,
+            finding.dismissed_by.as_ref().map_or("", |_| ", dismissed")
         ),
         FindingKind::UncoveredIdentifiers => format!(
             "Identifiers without a rule in {} (rows: {})",
