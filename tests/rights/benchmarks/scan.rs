@@ -82,6 +82,7 @@ async fn measure_copy(app: &SqlFixture) -> f64 {
     let mut psql = Command::new("psql");
     psql.arg(format!("{}?sslmode=require", app.url()))
         .args(["-Xc", "COPY customer TO STDOUT; COPY event TO STDOUT"])
+        .env_remove("HOME")
         .stdout(Stdio::null());
     let started_at = Instant::now();
     assert!(psql.status().await.unwrap().success());
