@@ -86,20 +86,20 @@ async fn restore_replays_parent_keys_and_json_fields() {
     let node = fixture.start(1);
     fixture.wait_for_ready(1).await;
     // Each handle is the other's ID, so a replay that ignored `parentKey` would erase the wrong rows.
-    let schema = "CREATE TABLE member (id text PRIMARY KEY, handle text); INSERT INTO member VALUES ('a', 'b'), ('b', 'a'); \
-         CREATE TABLE edit AS SELECT id AS owner, handle AS who FROM member; \
-         CREATE TABLE event AS SELECT id AS owner, jsonb_build_object('by', id) AS payload FROM member";
+    let schema = "CREATE TABLE customer (id text PRIMARY KEY, handle text); INSERT INTO customer VALUES ('a', 'b'), ('b', 'a'); \
+         CREATE TABLE edit AS SELECT id AS owner, handle AS who FROM customer; \
+         CREATE TABLE event AS SELECT id AS owner, jsonb_build_object('by', id) AS payload FROM customer";
     node.app_sql(schema).await.unwrap();
     create_erasure_journal(&fixture, &node).await;
     let lineage = backups.take_base_backup(&fixture, "s-1").await;
     let recovery_target = current_time_target(&node).await;
-    node.app_sql("ALTER TABLE member ADD UNIQUE (handle)")
+    node.app_sql("ALTER TABLE customer ADD UNIQUE (handle)")
         .await
         .unwrap();
     let rules = r#"[
-        {"table": "member", "where": {"id": "name"}},
-        {"table": "edit", "follow": {"who": "member"}, "parentKey": "handle"},
-        {"table": "event", "follow": {"payload": "member"}, "jsonPath": "by"}
+        {"table": "customer", "where": {"id": "name"}},
+        {"table": "edit", "follow": {"who": "customer"}, "parentKey": "handle"},
+        {"table": "event", "follow": {"payload": "customer"}, "jsonPath": "by"}
     ]"#;
     erase_with_rules(&node, rules, &["a".to_owned()]).await;
     wait_for_archive(&node, &lineage).await;
@@ -107,6 +107,6 @@ async fn restore_replays_parent_keys_and_json_fields() {
     let (_fixture, restored, record) = backups.restore_and_start(recovery_target, &[]).await;
     assert_eq!((record.listed, record.erased, record.left), (1, 1, 0));
     let remaining_sql =
-        "SELECT string_agg(concat(id, edit.owner, event.owner), ' ') FROM member, edit, event";
+        "SELECT string_agg(concat(id, edit.owner, event.owner), ' ') FROM customer, edit, event";
     assert_eq!(restored.app_sql(remaining_sql).await.as_deref(), Ok("bbb"));
 }

@@ -25,6 +25,8 @@ async fn apply(scope: &TestNamespace, rules: &str, has_scan: bool) -> Result<()>
         target["contentScan"] = json!({"schedule": "* * * * *"});
     }
     let mut workflow = subjects::workflow_manifest(&scope.namespace, "shop", POLICY, "us-west");
+    // With a numeric ID alone, the scan has nothing to search text for, and is partial.
+    workflow["spec"]["identifiers"] = json!(["customerId", "email"]);
     workflow["spec"]["targets"] =
         json!([{"name": "accounts", "type": "PostgreSQL", "postgresql": target}]);
     scope.apply(&workflow).await.map(drop)
