@@ -260,7 +260,7 @@ fn plan<'a>(
     }
     .propose();
     for question in questions {
-        question.ask(&mut data_map);
+        question.replace_entries(&mut data_map);
     }
     // A list that has only comments would count as no map at all.
     if rules

@@ -76,7 +76,7 @@ fn link_to_subject<'a>(
 
 /// Why a table's owner is in doubt, the most urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Doubt {
+enum QuestionReason {
     /// It refers to an account in a role that need not be the owner's, or cannot outlive an owned row.
     Role,
     /// The guess is one of several people.
@@ -96,7 +96,7 @@ pub struct Question<'a> {
 
 impl Question<'_> {
     /// Replaces the table's entries with the question, which leaves an omission until it is answered.
-    pub fn ask(self, data_map: &mut Vec<Proposal<DataMapEntry>>) {
+    pub fn replace_entries(self, data_map: &mut Vec<Proposal<DataMapEntry>>) {
         data_map.retain(|proposal| proposal.item.table != self.table.name);
         data_map.push(Proposal {
             note: format!(
@@ -112,16 +112,16 @@ impl Question<'_> {
 pub fn select<'a>(evidence: &Evidence<'a>, ownership: &Ownership<'_>) -> Vec<Question<'a>> {
     let tables = &evidence.schema.tables;
     let mut ranked = Vec::from_iter(tables.iter().filter_map(|table| {
-        let doubts = list_doubts(evidence, ownership, table);
-        let doubt = doubts.iter().map(|(doubt, _)| *doubt).min()?;
+        let candidates = list_owner_candidates(evidence, ownership, table);
+        let reason = candidates.iter().map(|(reason, _)| *reason).min()?;
         let content = count_content(evidence, ownership, table);
         let is_hub = evidence.links.incoming(table.oid).len() > 2;
-        let columns = doubts
+        let columns = candidates
             .iter()
             .map(|(_, column)| column.name.as_str())
             .collect();
         (content > 0).then_some((
-            (doubt, is_hub, Reverse(content)),
+            (reason, is_hub, Reverse(content)),
             Question { table, columns },
         ))
     }));
@@ -131,11 +131,11 @@ pub fn select<'a>(evidence: &Evidence<'a>, ownership: &Ownership<'_>) -> Vec<Que
 }
 
 /// Returns the columns that may lead to the owner, unless the guess is beyond doubt.
-fn list_doubts<'a>(
+fn list_owner_candidates<'a>(
     evidence: &Evidence<'a>,
     ownership: &Ownership<'_>,
     table: &'a Table,
-) -> Vec<(Doubt, &'a Column)> {
+) -> Vec<(QuestionReason, &'a Column)> {
     let is_account = |link: &Link<'_>| ownership.accounts.contains(&link.parent.oid);
     let is_handler = |link: &Link<'_>| {
         is_account(link)
@@ -156,21 +156,21 @@ fn list_doubts<'a>(
             || !links.clone().any(is_rival);
         return links
             .filter(|_| !is_settled)
-            .map(|link| (Doubt::SeveralPeople, link.column))
+            .map(|link| (QuestionReason::SeveralPeople, link.column))
             .collect();
     } else if !ownership.is_open(table) {
         return Vec::new();
     }
     let is_audited = links.clone().any(is_handler);
     let linked = links.filter_map(|link| {
-        let doubt = match (is_account(link), evidence.is_shared(link)) {
-            (true, false) if !is_audited => Doubt::Role,
-            (true, is_shared) if !is_shared || link.names_owner() => Doubt::MaybeShared,
-            (false, false) if link.is_declared() && link.is_mandatory() => Doubt::Role,
-            (false, false) if link.names_parent() => Doubt::MaybePart,
+        let reason = match (is_account(link), evidence.is_shared(link)) {
+            (true, false) if !is_audited => QuestionReason::Role,
+            (true, is_shared) if !is_shared || link.names_owner() => QuestionReason::MaybeShared,
+            (false, false) if link.is_declared() && link.is_mandatory() => QuestionReason::Role,
+            (false, false) if link.names_parent() => QuestionReason::MaybePart,
             _ => return None,
         };
-        Some((doubt, link.column))
+        Some((reason, link.column))
     });
     // The sample has already tested the keys that are not numbers.
     let unknown = table.columns.iter().filter(|column| {
@@ -184,7 +184,7 @@ fn list_doubts<'a>(
                 .any(|c| c.is_personal() || c.is_free_text())
     });
     linked
-        .chain(unknown.map(|column| (Doubt::UnknownKey, column)))
+        .chain(unknown.map(|column| (QuestionReason::UnknownKey, column)))
         .collect()
 }
 
