@@ -166,6 +166,11 @@ fn render(scan: &ScanStatus) -> String {
             scan.findings.len()
         ));
     }
+    if let Some(at) = scan.last.as_ref().and_then(|read| read.started_at) {
+        text.push_line(format!(
+            "  It covers the rows that were last written before {at:.0}."
+        ));
+    }
     let mut rows = vec![["TABLE", "COLUMN", "ROWS", "FINDING"].map(str::to_owned)];
     rows.extend(scan.findings.iter().map(|finding| {
         let kind = match (finding.kind, &finding.dismissed_by) {

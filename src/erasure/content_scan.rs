@@ -139,6 +139,7 @@ pub async fn scan(
         signed_up_again: BTreeSet::new(),
         state: checkpoint,
     };
+    scan.state.progress.started_at = Some(started_at);
     if names.is_empty() {
         scan.limit("no text was searched, because no identifier is an email address, phone number or UUID that selects a data subject by itself".into());
     }

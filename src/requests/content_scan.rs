@@ -9,6 +9,8 @@ use uuid::Uuid;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ScanProgress {
+    /// The scan covers the rows that were last written before this time. A later write can put a row behind its position.
+    pub started_at: Option<Timestamp>,
     pub tables: usize,
     pub tables_done: usize,
     pub rows: u64,

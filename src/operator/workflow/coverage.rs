@@ -212,8 +212,9 @@ pub fn erasures_verified_condition(observed: &ObservedState) -> Option<Condition
     }
     let times = scans.iter().filter_map(|scan| {
         Some(format!(
-            "target {} at {:.0}",
-            scan.target, scan.finished_at?
+            "target {}, in rows last written before {:.0}",
+            scan.target,
+            scan.last.as_ref()?.started_at.or(scan.finished_at)?
         ))
     });
     let dismissed = match scans

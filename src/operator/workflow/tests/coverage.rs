@@ -331,6 +331,12 @@ fn erasures_are_verified_only_by_a_complete_scan_without_open_findings() {
         ),
         (json!({}), json!([finding]), "False", "log.line (rows: 2)"),
         (json!({}), json!([]), "True", "2027-01-01"),
+        (
+            json!({"startedAt": "2026-12-31T23:00:00Z"}),
+            json!([]),
+            "True",
+            "last written before 2026-12-31T23",
+        ),
     ] {
         let target = &cluster.observed.workflow.spec.targets[0].name;
         let scans = json!([{"target": target, "state": "idle", "last": last, "finishedAt": "2027-01-01T00:00:00Z", "findings": findings}]);
