@@ -44,9 +44,11 @@ pub fn extract(text: &str, kinds: &[TokenKind], mut visit: impl FnMut(TokenKind,
 
 /// Decodes PostgreSQL's text form of a `bytea`, or of an array of them.
 fn decode_bytea(text: &str) -> Option<String> {
-    let elements = text
-        .strip_prefix("\\x")
-        .or_else(|| text.strip_prefix(r#"{"\\x"#))?;
+    let elements = text.strip_prefix("\\x").or_else(|| {
+        text.strip_prefix('{')?
+            .trim_start_matches("NULL,")
+            .strip_prefix(r#""\\x"#)
+    })?;
     let mut bytes = Vec::with_capacity(elements.len() / 2);
     for digits in elements
         .split(['\\', 'x', '"', ',', '}'])
@@ -206,7 +208,7 @@ mod tests {
             ),
             (r"\xff006140782e646500", "a@x.de"),
             (
-                r#"{"\\x6140782e6465",NULL,"\\x6240782e6465"}"#,
+                r#"{NULL,"\\x6140782e6465",NULL,"\\x6240782e6465"}"#,
                 "a@x.de|b@x.de",
             ),
             (
