@@ -3,7 +3,7 @@
 //! A proposal is *active* only if foreign keys show that it changes nothing but the data subject's own rows, or if the
 //! user accepts all proposals. The others are answers to questions, which the draft comments out under `DECIDE`.
 //!
-//! - `subject`, `sample`, `column_profile`, `value_links`: gather the `evidence`. Only `sample` performs I/O.
+//! - `subject`, `sample`, `column_profile`, `value_links`, `compound_keys`: gather the `evidence`. Only `sample` performs I/O.
 //! - `ownership`, `certainty`, `open_questions`: whose rows a table holds, and whether keys prove it or the user must say
 //! - `planner`, `anonymization`, `map_entries`, `account_lookup`, `existing_rules`: the proposals
 //! - `topics`, `yaml`: group and format them
@@ -12,6 +12,7 @@ mod account_lookup;
 mod anonymization;
 mod certainty;
 mod column_profile;
+mod compound_keys;
 mod evidence;
 mod existing_rules;
 mod map_entries;

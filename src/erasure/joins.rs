@@ -29,7 +29,8 @@ pub struct Join {
     /// Indexes of the other table's rules. A row that any of them finds belongs to the data
     /// subject.
     pub rules: Vec<usize>,
-    /// Pairs of a column in the rule's table and a column in the other table. All pairs must match.
+    /// Pairs of a column in the rule's table and a column in the other table. All pairs must match. Those of
+    /// `keyScope` come last.
     pub column_pairs: Vec<(String, String)>,
 }
 
@@ -204,7 +205,14 @@ fn resolve_column_pairs(
         return Ok(key.pairs().map(|(a, b)| (a.clone(), b.clone())).collect());
     }
     if let ([column], Some([id])) = (columns, graph.parent_key(listed.rule, followed_table)) {
-        let pairs = vec![((*column).clone(), id.clone())];
+        let mut pairs = vec![((*column).clone(), id.clone())];
+        pairs.extend(
+            listed
+                .rule
+                .key_scope
+                .iter()
+                .map(|name| (name.clone(), name.clone())),
+        );
         if keys_to_followed().any(|key| key.pairs().any(|pair| pair == (*column, id))) {
             return Ok(pairs);
         }
@@ -247,37 +255,49 @@ fn resolve_column_pairs(
     })
 }
 
-/// Rejects a `parentKey` that differs from the foreign key of the same column.
+/// Rejects a join that differs from the foreign key of the same column.
 fn check_parent_key(rule: &TableErasure, key: &ForeignKey<'_>) -> Result<(), JoinError> {
-    if rule.parent_key.is_none() || rule.parent_key.as_slice() == key.referenced {
+    if (rule.parent_key.is_none() || rule.parent_key.as_slice() == key.referenced)
+        && rule.key_scope.is_empty()
+        && rule.key_pattern.is_none()
+    {
         return Ok(());
     }
     Err(JoinError::new(format!(
-        "parentKey in the rule for {} contradicts the foreign key to {} ({}): remove parentKey",
+        "the rule for {} contradicts the foreign key to {} ({}): remove parentKey, keyScope and keyPattern",
         rule.table,
         key.constraint.parent_name,
         key.referenced.join(", ")
     )))
 }
 
-/// Rejects a `parentKey` whose value the rows of several data subjects could have. `is_unique` takes the index of a rule, and a
+/// Returns whether a rule's `parentKey` and `keyScope` include one of the parent's unique `keys`.
+#[must_use]
+pub fn is_unique_parent_key(rule: &TableErasure, keys: &[Vec<String>]) -> bool {
+    let is_joined =
+        |column| rule.parent_key.as_ref() == Some(column) || rule.key_scope.contains(column);
+    keys.iter().any(|key| key.iter().all(is_joined))
+}
+
+/// Rejects a `parentKey` whose value the rows of several data subjects could have. `unique_keys` takes the index of a rule, and a
 /// column of its table.
-pub fn check_unique_parent_keys(
+pub fn check_unique_parent_keys<'k>(
     graph: &RuleGraph<'_>,
-    is_unique: impl Fn(usize, &String) -> bool,
+    unique_keys: impl Fn(usize, &String) -> Option<&'k Vec<Vec<String>>>,
 ) -> Result<(), JoinError> {
-    for (table, column) in graph
-        .rules
-        .iter()
-        .filter_map(|listed| listed.rule.parent_column())
-    {
+    for TableRule { rule, .. } in &graph.rules {
+        let Some((table, column)) = rule.parent_column() else {
+            continue;
+        };
         let mut rules = graph
             .table_by_name(table)
             .into_iter()
             .flat_map(|table| graph.rules_of(table));
-        if !rules.any(|(index, _)| is_unique(index, column)) {
+        if !rules.any(|(index, _)| {
+            unique_keys(index, column).is_some_and(|keys| is_unique_parent_key(rule, keys))
+        }) {
             return Err(JoinError::new(format!(
-                "{table} has no unique column {column}, so the rule could match rows of other data subjects: correct parentKey, or create a unique index on that column"
+                "{table} has no unique column {column}, so the rule could match rows of other data subjects: correct parentKey, list the other columns of its unique index in keyScope, or create such an index"
             )));
         }
     }

@@ -51,6 +51,7 @@ pub mod coverage;
 pub mod credentials;
 pub mod discovery;
 pub mod dry_run;
+mod embedded_keys;
 pub mod enums;
 pub mod export;
 pub mod export_values;
@@ -60,7 +61,7 @@ pub mod identifier_formats;
 pub mod identifiers;
 pub mod inspection;
 pub mod joins;
-mod json_fields;
+
 pub mod opt_out;
 pub mod polymorphic_columns;
 pub mod rds_iam;

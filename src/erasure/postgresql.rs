@@ -521,6 +521,7 @@ async fn begin_and_read_catalog(
                 .chain(r.follow.keys())
                 .chain(&r.clear_columns)
                 .chain(&r.parent_key)
+                .chain(&r.key_scope)
                 .chain(r.referenced_by.keys())
         })
         .map(String::as_str)

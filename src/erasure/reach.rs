@@ -164,7 +164,7 @@ impl<'a> Reach<'a> {
         rules
             .map(|(_, rule)| rule)
             .chain(lookup)
-            .any(|rule| matches_column(rule, column) && rule.json_path.is_none())
+            .any(|rule| matches_column(rule, column) && !rule.has_embedded_key())
     }
 
     /// Returns the table that most likely has one row for each data subject.
@@ -235,13 +235,19 @@ impl<'a> Reach<'a> {
                     .map(|key| key.referenced)
                     .or(self.graph.parent_key(rule, parent));
                 self.keeps_key_within(parent, referenced.unwrap_or_default(), depth - 1)
+                    && (rule.key_scope.is_empty()
+                        || self.keeps_key_within(parent, &rule.key_scope, depth - 1))
                     && !key.is_some_and(|key| self.unlinks(key))
             })
         };
         depth > 0
             && !rule.clear_columns.is_empty()
             && rule.referenced_by.is_empty()
-            && !cleared.any(|column| matches_column(rule, column) || rule.only.contains_key(column))
+            && !cleared.any(|column| {
+                matches_column(rule, column)
+                    || rule.only.contains_key(column)
+                    || rule.key_scope.contains(column)
+            })
             && rule.follow.iter().all(keeps_parent)
     }
 
@@ -298,6 +304,8 @@ fn selects_all_rows_of(rule: &TableErasure, other: &TableErasure) -> bool {
         &rule.referenced_by,
         &rule.parent_key,
         &rule.json_path,
+        &rule.key_pattern,
+        &rule.key_scope,
     ) == (
         &other.columns,
         &other.compare,
@@ -305,6 +313,8 @@ fn selects_all_rows_of(rule: &TableErasure, other: &TableErasure) -> bool {
         &other.referenced_by,
         &other.parent_key,
         &other.json_path,
+        &other.key_pattern,
+        &other.key_scope,
     ) && (rule.only.is_empty() || rule.only == other.only)
         && (rule.ignore_other_references || !other.ignore_other_references)
 }

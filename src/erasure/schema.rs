@@ -78,6 +78,8 @@ pub struct Table {
     pub bare_name: String,
     pub columns: Vec<Column>,
     pub primary_key: Vec<String>,
+    /// The unique keys that have several columns.
+    pub composite_keys: Vec<Vec<String>>,
     /// The partitions and inheritance children, at any depth.
     pub descendants: Vec<u32>,
     /// The columns on which a descendant has a foreign key of its own.

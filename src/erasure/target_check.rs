@@ -187,20 +187,24 @@ fn check_join_types(reach: &Reach<'_>) -> Option<Finding> {
             .iter()
             .find(|(column, _)| !graph.is_foreign_key_column(oid, column))?;
         let table = schema.find_table(&rule.table).filter(|t| t.oid == oid)?;
-        let (column, parent) = (table.column(column)?, schema.find_table(parent)?);
-        let key = parent.column(graph.parent_key(rule, parent.oid)?.first()?)?;
+        let parent = schema.find_table(parent)?;
+        let pairs = std::iter::once(column)
+            .zip(graph.parent_key(rule, parent.oid)?)
+            .chain(rule.key_scope.iter().zip(&rule.key_scope));
+        let (column, key) = pairs
+            .filter_map(|(column, key)| table.column(column).zip(parent.column(key)))
+            .find(|(column, key)| ![key.class(), TypeClass::Other].contains(&column.class()))?;
         let detail = format!(
             "{}.{} is of type {}, and cannot refer to {}.{} of type {}: \
-             set parentKey or jsonPath, or use `where`",
+             set parentKey, keyPattern or jsonPath, or use `where`",
             table.name, column.name, column.type_name, parent.name, key.name, key.type_name
         );
-        (column.class() != key.class() && column.class() != TypeClass::Other)
-            .then(|| Finding::new(Severity::Blocking, detail))
+        Some(Finding::new(Severity::Blocking, detail))
     };
     graph
         .rules
         .iter()
-        .filter(|listed| !schema.is_mysql && listed.rule.json_path.is_none())
+        .filter(|listed| !schema.is_mysql && !listed.rule.has_embedded_key())
         .find_map(check)
 }
 

@@ -158,7 +158,7 @@ struct V2Section {
 pub const V3_KEY: &str = "v3";
 /// Returns whether an older release would run the rule with another join.
 pub(crate) fn has_v3_fields(rule: &TableErasure) -> bool {
-    rule.parent_key.is_some() || rule.json_path.is_some() || rule.ignore_other_references
+    rule.parent_key.is_some() || rule.has_embedded_key() || rule.ignore_other_references
 }
 
 /// Longer target lists are compressed, because a ConfigMap holds only 1 MiB.

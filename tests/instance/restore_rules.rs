@@ -80,26 +80,26 @@ async fn restore_erases_by_key_if_an_address_has_changed_or_was_anothers() {
 
 #[tokio::test]
 #[ignore = "make soak: takes a base backup and restores it"]
-async fn restore_replays_parent_keys_and_json_fields() {
+async fn restore_replays_joins_without_foreign_keys() {
     let fixture = Fixture::new(1, "Preferred");
     let backups = BackupFixture::new(&fixture, 1).await;
     let node = fixture.start(1);
     fixture.wait_for_ready(1).await;
     // Each handle is the other's ID, so a replay that ignored `parentKey` would erase the wrong rows.
-    let schema = "CREATE TABLE customer (id text PRIMARY KEY, handle text); INSERT INTO customer VALUES ('a', 'b'), ('b', 'a'); \
-         CREATE TABLE edit AS SELECT id AS owner, handle AS who FROM customer; \
-         CREATE TABLE event AS SELECT id AS owner, jsonb_build_object('by', id) AS payload FROM customer";
+    let schema = "CREATE TABLE customer (id text PRIMARY KEY, handle text, site int DEFAULT 1); INSERT INTO customer VALUES ('a', 'b'), ('b', 'a'); \
+         CREATE TABLE edit AS SELECT id AS owner, handle AS who, site FROM customer UNION SELECT 'b', 'b', 2; \
+         CREATE TABLE event AS SELECT id AS owner, jsonb_build_object('by', 'user:' || id) AS payload FROM customer";
     node.app_sql(schema).await.unwrap();
     create_erasure_journal(&fixture, &node).await;
     let lineage = backups.take_base_backup(&fixture, "s-1").await;
     let recovery_target = current_time_target(&node).await;
-    node.app_sql("ALTER TABLE customer ADD UNIQUE (handle)")
+    node.app_sql("ALTER TABLE customer ADD UNIQUE (site, handle)")
         .await
         .unwrap();
     let rules = r#"[
         {"table": "customer", "where": {"id": "name"}},
-        {"table": "edit", "follow": {"who": "customer"}, "parentKey": "handle"},
-        {"table": "event", "follow": {"payload": "customer"}, "jsonPath": "by"}
+        {"table": "edit", "follow": {"who": "customer"}, "parentKey": "handle", "keyScope": ["site"]},
+        {"table": "event", "follow": {"payload": "customer"}, "jsonPath": "by", "keyPattern": "user:{key}"}
     ]"#;
     erase_with_rules(&node, rules, &["a".to_owned()]).await;
     wait_for_archive(&node, &lineage).await;
@@ -108,5 +108,8 @@ async fn restore_replays_parent_keys_and_json_fields() {
     assert_eq!((record.listed, record.erased, record.left), (1, 1, 0));
     let remaining_sql =
         "SELECT string_agg(concat(id, edit.owner, event.owner), ' ') FROM customer, edit, event";
-    assert_eq!(restored.app_sql(remaining_sql).await.as_deref(), Ok("bbb"));
+    assert_eq!(
+        restored.app_sql(remaining_sql).await.as_deref(),
+        Ok("bbb bbb")
+    );
 }

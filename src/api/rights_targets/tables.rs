@@ -78,10 +78,24 @@ pub struct TableErasure {
     pub ignore_other_references: bool,
 
     /// Column of the parent table whose values the column in `follow` or `referencedBy` holds, if no foreign key declares that. It must have a
-    /// unique index of its own. For `follow`, it defaults to the primary key.
+    /// unique index, of its own or with `keyScope`. For `follow`, it defaults to the primary key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64), regex(pattern = table_name::COLUMN))]
     pub parent_key: Option<String>,
+
+    /// Columns within which `parentKey` is unique, such as `tenant_id`. Both tables must have them, and `follow` compares them too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 3), inner(length(min = 1, max = 64), regex(pattern = table_name::COLUMN)))]
+    #[x_kube(merge_strategy = ListMerge::Set)]
+    pub key_scope: Vec<String>,
+
+    /// Text around the parent's key in the only column of `follow`, as in `gid://shop/User/{key}`. A final `/*` matches any path, or none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(min = 5, max = 200),
+        regex(pattern = r"^[^{}*[:cntrl:]]*[{]key[}]([^{}*[:cntrl:]]*|[^{}*/[:cntrl:]]*/[*])$")
+    )]
+    pub key_pattern: Option<String>,
 
     /// Field to compare, if the only column in `where` or `follow` holds JSON. Dots separate nested fields, as in `customer.id`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -115,6 +129,12 @@ impl TableErasure {
     /// Returns the tables that `follow` and `referencedBy` name.
     pub fn joined_tables(&self) -> impl Iterator<Item = &String> {
         self.follow.values().chain(self.referenced_by.values())
+    }
+
+    /// Returns whether the rule compares only a part of its column's value.
+    #[must_use]
+    pub fn has_embedded_key(&self) -> bool {
+        self.json_path.is_some() || self.key_pattern.is_some()
     }
 
     /// Returns the table and the column of `parentKey`.

@@ -1,7 +1,7 @@
 //! Builds the SQL expressions that name the data subjects whose erasure would reach a row. Performs no I/O.
 
 use super::reader::ContentReader;
-use crate::json_fields;
+use crate::embedded_keys::EmbeddedKey;
 use crate::reach::Reach;
 use crate::schema::{Table, TypeClass};
 use domicile_api::rights_targets::TableErasure;
@@ -98,7 +98,7 @@ impl<'a> PathBuilder<'a, '_> {
             .filter(|key| key.child == table.oid && key.parent != table.oid)
         {
             paths.extend(
-                self.join(key.columns, key.parent, key.referenced, depth)
+                self.join(key.columns.iter().zip(key.referenced), key.parent, depth)
                     .unwrap_or_else(|| unknown(&[])),
             );
         }
@@ -116,13 +116,13 @@ impl<'a> PathBuilder<'a, '_> {
         depth: usize,
     ) -> Option<Vec<OwnerPath<'a>>> {
         let graph = &self.reach.graph;
-        let field = rule.json_path.as_ref().and_then(|path| {
+        let field = EmbeddedKey::of(rule).and_then(|key| {
             let column = table.column(rule.columns.keys().chain(rule.follow.keys()).next()?)?;
             let document = self.render(&Expression::Column(&column.name), depth);
             if self.reach.schema.is_mysql {
-                Some(json_fields::mysql_sql(&document, path))
+                Some(key.mysql_sql(&document))
             } else {
-                json_fields::postgresql_sql(&document, &column.type_name, path)
+                key.postgresql_sql(&document, &column.type_name)
             }
         });
         let Some((column, parent)) = rule.follow.first_key_value() else {
@@ -156,19 +156,22 @@ impl<'a> PathBuilder<'a, '_> {
             .iter()
             .find(|key| key.parent == parent && graph.covers_key(rule, key))
         {
-            Some(key) => self.join(key.columns, parent, key.referenced, depth),
+            Some(key) => self.join(key.columns.iter().zip(key.referenced), parent, depth),
             None => self.join(
-                std::slice::from_ref(column),
+                std::iter::once(column)
+                    .zip(
+                        graph
+                            .parent_key(rule, parent)
+                            .filter(|key| key.len() == 1)?,
+                    )
+                    .chain(rule.key_scope.iter().zip(&rule.key_scope)),
                 parent,
-                graph
-                    .parent_key(rule, parent)
-                    .filter(|key| key.len() == 1)?,
                 depth,
             ),
         }
     }
 
-    /// Like [`Self::join`], for a JSON field. Returns `None` if no index would lead to the owner.
+    /// Like [`Self::join`], for an embedded key. Returns `None` if no index would lead to the owner.
     fn join_field(
         &self,
         field: &str,
@@ -203,17 +206,13 @@ impl<'a> PathBuilder<'a, '_> {
 
     fn join(
         &self,
-        columns: &'a [String],
+        pairs: impl Iterator<Item = (&'a String, &'a String)>,
         parent: u32,
-        referenced: &[String],
         depth: usize,
     ) -> Option<Vec<OwnerPath<'a>>> {
-        let (parent, inner, pairs) = (
-            self.reach.tables.get(&parent)?,
-            depth + 1,
-            columns.iter().zip(referenced),
-        );
-        let conditions = pairs.clone().map(|(own, other)| {
+        let (parent, inner) = (self.reach.tables.get(&parent)?, depth + 1);
+        let pairs = Vec::from_iter(pairs);
+        let conditions = pairs.iter().map(|(own, other)| {
             format!(
                 "t{inner}.{} = t{depth}.{}",
                 self.sql.quote_name(other),
@@ -229,7 +228,7 @@ impl<'a> PathBuilder<'a, '_> {
         for path in &mut paths {
             path.cleared = &[];
             for (_, expression) in &mut path.identifiers {
-                *expression = match pairs.clone().find(
+                *expression = match pairs.iter().find(
                     |(_, other)| matches!(expression, Expression::Column(name) if name == other),
                 ) {
                     Some((own, _)) => Expression::Column(own),

@@ -41,9 +41,11 @@ impl Evidence<'_> {
         let is_link = |column: &Column| {
             self.links.outgoing(table.oid).iter().any(|link| {
                 link.columns.contains(&column)
+                    && link.pattern.is_none()
                     && (link.is_declared()
                         || !column.is_content()
                             && (link.is_confirmed() || link.tested == 0 && link.is_joinable()))
+                    || link.scope.contains(&column.name)
                     || link.filter.iter().any(|(c, _)| *c == column)
             })
         };

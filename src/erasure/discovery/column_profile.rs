@@ -6,6 +6,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use serde_json::{Map, Value};
 
 use crate::content_scan::tokens::{TokenKind, extract};
+use crate::embedded_keys::{ANY_PATH, PLACEHOLDER};
 use crate::schema::Column;
 
 /// Fewer values prove nothing about a column.
@@ -15,6 +16,10 @@ const MAX_CATEGORY_LENGTH: usize = 64;
 /// A shorter user name would match ordinary words.
 const MIN_MENTION_LENGTH: usize = 6;
 const MAX_FIELDS: usize = 8;
+const MAX_PATTERNS: usize = 8;
+const MAX_COMPOUND_LENGTH: usize = 160;
+const KEY_SEPARATORS: [char; 4] = ['@', ':', '/', '|'];
+const RECIPIENT_FIELDS: [&str; 4] = ["email", "to", "recipient", "target"];
 const MAX_SEARCHED_WORDS: usize = 2_000;
 
 fn hash(value: &str) -> u64 {
@@ -55,6 +60,8 @@ pub struct ColumnProfile {
     mentions: Vec<(usize, usize)>,
     /// The top-level JSON fields that are named like a person.
     pub fields: BTreeMap<String, Self>,
+    /// The hashes of the data subjects' keys that are a part of a value, by their `keyPattern`.
+    pub patterns: BTreeMap<String, Vec<u64>>,
 }
 
 impl ColumnProfile {
@@ -69,6 +76,7 @@ impl ColumnProfile {
         keys: Vec::new(),
         mentions: Vec::new(),
         fields: BTreeMap::new(),
+        patterns: BTreeMap::new(),
     };
 
     pub fn add(&mut self, value: &str, subjects: &SubjectIndex) {
@@ -96,6 +104,9 @@ impl ColumnProfile {
         self.numbers += usize::from(value.parse::<i64>().is_ok());
         let locate = |text: &str| Some((row, *subjects.0.get(&hash(text))?));
         self.keys.extend(locate(value));
+        if locate(value).is_none() {
+            self.add_patterns(value, subjects);
+        }
         let words = value
             .split(|c: char| c.is_whitespace() || "\"\\,;<>(){}[]=&/".contains(c))
             .take(MAX_SEARCHED_WORDS);
@@ -119,6 +130,31 @@ impl ColumnProfile {
             .extend(BTreeSet::from_iter(words.filter_map(locate)));
     }
 
+    fn add_patterns(&mut self, value: &str, subjects: &SubjectIndex) {
+        if value.len() > MAX_COMPOUND_LENGTH
+            || value.contains(|c: char| c.is_whitespace() || c.is_control() || "{}*".contains(c))
+        {
+            return;
+        }
+        let mut start = 0;
+        for part in value.split(KEY_SEPARATORS) {
+            if !part.is_empty()
+                && subjects.0.contains_key(&hash(part))
+                && let Some((prefix, rest)) =
+                    value.get(..start).zip(value.get(start + part.len()..))
+            {
+                let (suffix, path) = rest
+                    .split_once('/')
+                    .map_or((rest, ""), |(suffix, _)| (suffix, ANY_PATH));
+                let pattern = format!("{prefix}{PLACEHOLDER}{suffix}{path}");
+                if self.patterns.len() < MAX_PATTERNS || self.patterns.contains_key(&pattern) {
+                    self.patterns.entry(pattern).or_default().push(hash(part));
+                }
+            }
+            start += part.len() + 1;
+        }
+    }
+
     fn add_fields(&mut self, row: usize, object: Map<String, Value>, subjects: &SubjectIndex) {
         self.documents += 1;
         for (name, value) in object {
@@ -130,7 +166,9 @@ impl ColumnProfile {
             if is_plain
                 && has_room
                 && (value.is_string() || value.is_number())
-                && Column::text(&name).names_owner()
+                && (Column::text(&name).names_owner()
+                    || RECIPIENT_FIELDS.contains(&name.as_str())
+                        && value.as_str().is_some_and(|text| text.contains('@')))
             {
                 let field = self.fields.entry(name).or_insert(Self::EMPTY);
                 field.hashes.resize(row, hash(""));

@@ -97,6 +97,8 @@ impl Evidence<'_> {
             let is_implied =
                 link.source != LinkSource::Values && link.key == link.parent.id_column();
             rule.parent_key = link.key.filter(|_| !is_implied).map(|key| key.name.clone());
+            rule.key_scope.clone_from(&link.scope);
+            rule.key_pattern.clone_from(&link.pattern);
         } else {
             rule.columns = self.match_identifiers(link)?;
         }

@@ -60,11 +60,7 @@ fn link_to_subject<'a>(
     table: &'a Table,
     column: &'a Column,
 ) -> Option<Link<'a>> {
-    let is_free = evidence
-        .links
-        .outgoing(table.oid)
-        .iter()
-        .all(|link| !link.columns.contains(&column));
+    let is_free = !evidence.links.has_column(table, column);
     Some(Link::new(
         table,
         column,

@@ -290,12 +290,20 @@ impl<'a> Planner<'a> {
                         self.evidence.subject.table.name.clone(),
                     )]
                     .into();
-                    let rule = TableErasure {
-                        follow,
-                        parent_key: Some(key.name.clone()),
-                        json_path: Some(path.clone()),
-                        ..empty_rule(table)
+                    let field = self.evidence.sample.profile(table, column).fields.get(path);
+                    let mut rule = if field
+                        .is_some_and(super::column_profile::ColumnProfile::holds_addresses)
+                        && key.is_email()
+                    {
+                        select_by_address(table, column)
+                    } else {
+                        TableErasure {
+                            follow,
+                            parent_key: Some(key.name.clone()),
+                            ..empty_rule(table)
+                        }
                     };
+                    rule.json_path = Some(path.clone());
                     selections.push((topic, rule, Some(format!("{matched} sampled values match"))));
                 }
                 Route::Subject => selections.push((

@@ -165,8 +165,9 @@ impl<'a> Sampler<'a> {
     fn lookup_sql(&self, link: &Link<'_>) -> Option<String> {
         let (sql, key) = (
             self.reader.as_ref()?,
-            link.key
-                .filter(|_| link.is_joinable() && link.filter.is_none())?,
+            link.key.filter(|_| {
+                link.is_joinable() && link.filter.is_none() && link.pattern.is_none()
+            })?,
         );
         let (parent, column, key) = (
             sql.table_sql(self.tables.get(&link.parent.oid)?),
@@ -179,8 +180,14 @@ impl<'a> Sampler<'a> {
             TypeClass::Text => "<> ''",
             _ => "IS NOT NULL",
         };
+        let scope = Vec::from_iter(
+            link.scope
+                .iter()
+                .map(|name| format!(" AND t1.{0} = t0.{0}", sql.quote_name(name))),
+        )
+        .concat();
         Some(format!(
-            "CASE WHEN t0.{column} {is_set} THEN COALESCE((SELECT 'y' FROM {parent} AS t1 WHERE t1.{key} = t0.{column} LIMIT 1), 'n') END"
+            "CASE WHEN t0.{column} {is_set} THEN COALESCE((SELECT 'y' FROM {parent} AS t1 WHERE t1.{key} = t0.{column}{scope} LIMIT 1), 'n') END"
         ))
     }
 }

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 
 use super::column_profile::MIN_VALUES;
+use super::compound_keys::CompoundKeys;
 use super::sample::Sample;
 use super::subject::capitalize;
 use crate::schema::links::{Link, LinkSource, Links};
@@ -56,6 +57,7 @@ pub fn list_candidates<'a>(
         );
     }
     let nouns = Vec::from_iter(schema.tables.iter().map(|table| (table.noun(), table)));
+    let compound = CompoundKeys::new(schema, subject, sample);
     let mut candidates = Vec::new();
     for child in &schema.tables {
         let known = links.outgoing(child.oid);
@@ -74,8 +76,7 @@ pub fn list_candidates<'a>(
                     _ => candidates.push(link.clone()),
                 }
             }
-            if sample.profile(child, column).count >= MIN_VALUES
-                && known.iter().all(|link| !link.columns.contains(&column))
+            if sample.profile(child, column).count >= MIN_VALUES && !links.has_column(child, column)
             {
                 let link = guess_loosely(&nouns, subject, child, column)
                     .map(|parent| Link::new(child, column, parent, LinkSource::Name));
@@ -90,7 +91,12 @@ pub fn list_candidates<'a>(
             });
             candidates
                 .extend(namesake.map(|_| Link::new(child, column, subject, LinkSource::Values)));
-            if !known.iter().all(is_open) || !is_distinctive(child, column) {
+            if !known.iter().all(is_open) {
+                continue;
+            }
+            candidates.extend(compound.find_pattern(child, column));
+            candidates.extend(compound.find_scoped(child, column));
+            if !is_distinctive(child, column) {
                 continue;
             }
             // The samples of large tables need not overlap, so the keys of data subjects are always tested.

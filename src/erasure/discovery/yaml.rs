@@ -263,6 +263,11 @@ fn format_rule(rule: &TableErasure) -> String {
             "parentKey",
             rule.parent_key.as_deref().map(quote).unwrap_or_default(),
         ),
+        ("keyScope", format_list(&rule.key_scope)),
+        (
+            "keyPattern",
+            rule.key_pattern.as_deref().map(quote).unwrap_or_default(),
+        ),
         (
             "jsonPath",
             rule.json_path.as_deref().map(quote).unwrap_or_default(),

@@ -109,10 +109,9 @@ pub(super) fn check_undeclared_join(
         || (is_primary_key(graph, column)
             && (uses_foreign_keys || is_named_after(column.name, table)))
         || (uses_foreign_keys && is_surrogate_in_primary_key(graph, column));
-    let is_explicit = graph
-        .rules
-        .get(rule)
-        .is_some_and(|listed| listed.rule.parent_key.is_some());
+    let is_explicit = graph.rules.get(rule).is_some_and(|listed| {
+        listed.rule.parent_key.is_some() || listed.rule.key_pattern.is_some()
+    });
     if have_separate_sequences(graph, column, id) || resembles_own_key && !is_explicit {
         return Err(contradiction(format!(
             "{comparison}: {} is the key of {table} itself. Use `follow` on the column that refers to {followed}. If the two tables do \

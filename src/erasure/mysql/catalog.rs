@@ -39,8 +39,8 @@ pub struct ColumnInfo {
     pub in_primary_key: bool,
     /// Whether the column is the first column of an index other than a full-text index.
     pub indexed: bool,
-    /// Whether the column has a unique index of its own.
-    pub unique: bool,
+    /// The columns of each unique index that has this one.
+    pub unique_keys: Vec<Vec<String>>,
 }
 
 impl ColumnInfo {
@@ -196,18 +196,21 @@ impl Catalog {
             }
         }
         let index_name = |row: &Vec<Value>| [0, 1, 6].map(|field| text_at(row, field));
-        let composite = BTreeSet::from_iter(
-            indexes
-                .iter()
-                .filter(|row| u64_at(row, 3) > Some(1))
-                .map(index_name),
-        );
+        let mut unique_keys: HashMap<_, Vec<String>> = HashMap::new();
+        for row in indexes.iter().filter(|row| u64_at(row, 5) == Some(0)) {
+            unique_keys
+                .entry(index_name(row))
+                .or_default()
+                .push(text_at(row, 2));
+        }
         for row in indexes {
             let table = catalog.tables.get_mut(&(text_at(row, 0), text_at(row, 1)));
             let column = table.and_then(|table| table.columns.get_mut(&text_at(row, 2)));
             if let Some(column) = column {
                 column.indexed |= u64_at(row, 3) == Some(1) && text_at(row, 4) != "FULLTEXT";
-                column.unique |= u64_at(row, 5) == Some(0) && !composite.contains(&index_name(row));
+                column
+                    .unique_keys
+                    .extend(unique_keys.get(&index_name(row)).cloned());
             }
         }
         // Key columns by table and constraint name. Each part is an ordinal position, a column and
@@ -311,7 +314,7 @@ pub fn parse_column(row: &[Value]) -> ColumnInfo {
         generated: !text_at(row, 12).is_empty(),
         in_primary_key: text_at(row, 11) == "PRI",
         indexed: false,
-        unique: false,
+        unique_keys: Vec::new(),
     }
 }
 

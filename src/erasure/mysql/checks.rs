@@ -80,7 +80,11 @@ impl MySqlConnector {
             let foreign_keys = table_keys.filter(|key| key.refers_to.is_some());
             let foreign_keys: BTreeSet<&String> =
                 foreign_keys.flat_map(|key| &key.columns).collect();
-            let match_columns = rule.columns.keys().chain(rule.follow.keys());
+            let match_columns = rule
+                .columns
+                .keys()
+                .chain(rule.follow.keys())
+                .chain(&rule.key_scope);
             for column in match_columns.filter(|column| !foreign_keys.contains(column)) {
                 let mut names: Vec<&str> = table.columns.keys().map(String::as_str).collect();
                 names.sort_unstable();
@@ -175,7 +179,7 @@ fn check_index(rule: &ResolvedRule) -> Option<Finding> {
     let can_use_index =
         |column: &super::rules::IdentifierColumn| column.indexed && column.matcher.is_indexable();
     if rule.columns.is_empty()
-        || rule.json_path.is_some()
+        || rule.embedded_key.is_some()
         || !rule.joins.is_empty()
         || rule.columns.iter().any(can_use_index)
     {

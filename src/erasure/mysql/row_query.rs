@@ -216,7 +216,7 @@ pub struct RowQuery<'r> {
     match_expressions: Vec<String>,
     /// The indexes of the rules that contribute to `match_expressions`, in order.
     source_rules: Vec<usize>,
-    reads_json: bool,
+    has_embedded_key: bool,
     /// The `source_rules` whose rows are looked up by previously collected primary keys.
     collected: BTreeSet<usize>,
 }
@@ -256,7 +256,7 @@ fn build_queries<'r>(
             parameters: Vec::new(),
             match_expressions: Vec::new(),
             source_rules: Vec::new(),
-            reads_json: false,
+            has_embedded_key: false,
             collected: BTreeSet::new(),
         };
         query.add_tree(&tree)?;
@@ -289,7 +289,7 @@ impl RowQuery<'_> {
             self.collected.insert(tree.rule);
             return Some(alias);
         }
-        self.reads_json |= rule.json_path.is_some();
+        self.has_embedded_key |= rule.embedded_key.is_some();
         for key in &rule.exclusions.null_keys {
             // A foreign key refers to nothing as soon as one of its columns is NULL.
             let nulls: Vec<String> = key
@@ -318,12 +318,13 @@ impl RowQuery<'_> {
                 continue;
             }
             let joined_alias = self.add_tree(branch)?;
-            for (column, referenced) in &join.column_pairs {
+            for (index, (column, referenced)) in join.column_pairs.iter().enumerate() {
                 let mut key = format!("{joined_alias}.{}", quote_identifier(referenced));
                 // Applications without foreign keys write an empty text in place of NULL.
-                self.conditions
-                    .extend(rule.has_parent_key.then(|| format!("LENGTH({key}) > 0")));
-                if rule.json_path.is_some() {
+                self.conditions.extend(
+                    (rule.has_parent_key && index == 0).then(|| format!("LENGTH({key}) > 0")),
+                );
+                if rule.embedded_key.is_some() {
                     key = format!("CAST(CONVERT({key} USING utf8mb4) AS BINARY)");
                 }
                 self.conditions
@@ -388,7 +389,7 @@ impl RowQuery<'_> {
             .iter()
             .filter(|index| !self.collected.contains(index));
         let mut sources = sources.filter_map(|index| self.rules.get(*index));
-        !self.reads_json && sources.all(|rule| rule.columns.iter().any(can_use_index))
+        !self.has_embedded_key && sources.all(|rule| rule.columns.iter().any(can_use_index))
     }
 
     /// Returns the SQL that follows `SELECT`, which selects `extra_columns` and then the values

@@ -12,6 +12,7 @@ use super::cleared_column::ClearedColumn;
 use super::columns::{ColumnMatcher, ColumnType, OnlyFilter};
 use super::{quote_identifier, quote_table_name};
 use crate::cascade_export::CascadeRule;
+use crate::embedded_keys::EmbeddedKey;
 use crate::enums::check_enum_label;
 use crate::joins::{self, Exclusions, Join, RuleJoins};
 use crate::rule_graph::{RuleGraph, TableRule};
@@ -39,7 +40,7 @@ pub struct ResolvedRule {
     pub only: Vec<OnlyFilter>,
     /// The joins, each of which must lead to a row of the data subject.
     pub joins: Vec<Join>,
-    pub json_path: Option<String>,
+    pub embedded_key: Option<EmbeddedKey>,
     pub has_parent_key: bool,
     /// The joined rows that the rule skips.
     pub exclusions: Exclusions,
@@ -55,9 +56,9 @@ impl ResolvedRule {
     #[must_use]
     pub fn operand(&self, alias: &str, column: &str) -> String {
         let column = format!("{alias}.{}", quote_identifier(column));
-        self.json_path.as_ref().map_or(column.clone(), |path| {
-            crate::json_fields::mysql_sql(&column, path)
-        })
+        self.embedded_key
+            .as_ref()
+            .map_or(column.clone(), |key| key.mysql_sql(&column))
     }
 
     fn set_joins(&mut self, joins: RuleJoins) {
@@ -119,7 +120,7 @@ pub fn resolve_rules(
             .and_then(|rule| catalog.tables.get(&qualified_name(&rule.table, database)));
         table
             .and_then(|table| table.columns.get(name))
-            .is_some_and(|column| column.unique)
+            .map(|column| &column.unique_keys)
     })?;
     for (rule, joins) in resolved_rules.iter_mut().zip(resolved_joins) {
         rule.set_joins(joins);
@@ -203,7 +204,7 @@ fn check_join_types(
                 require_column(&rule.name, joined, referenced)?,
             );
             let same_type = match (&a.kind, &b.kind) {
-                (_, key) if spec.json_path.is_some() => {
+                (_, key) if spec.has_embedded_key() => {
                     !matches!(key, ColumnType::UuidBytes | ColumnType::Other)
                 }
                 (ColumnType::Integer { .. }, ColumnType::Integer { .. }) => true,
@@ -393,7 +394,7 @@ fn resolve_rule(
         .iter()
         .map(|c| resolve_cleared_column(rule, table, c));
     Ok(ResolvedRule {
-        json_path: rule.json_path.clone(),
+        embedded_key: EmbeddedKey::of(rule),
         has_parent_key: rule.parent_key.is_some(),
         name: name.clone(),
         quoted_table: format!(

@@ -112,6 +112,9 @@ fn add_unique_indexes(tables: &mut BTreeMap<QualifiedName, Table>, rows: &[Vec<V
             column.in_unique_index = true;
             column.unique |= names.len() == 1;
         }
+        table
+            .composite_keys
+            .extend((names.len() > 1).then(|| names.clone()));
         if index == "PRIMARY" {
             table.primary_key = names;
         }

@@ -55,8 +55,8 @@ pub struct CatalogColumn {
     /// an outdated sort order.
     pub collation_changed: bool,
     pub not_null: bool,
-    /// Whether the column has a unique index of its own.
-    pub unique: bool,
+    /// The columns of each unique index that has this one.
+    pub unique_keys: Vec<Vec<String>>,
     /// Whether this is a generated column.
     pub generated: bool,
     /// Whether the worker's role has `SELECT` on the column.
@@ -146,8 +146,11 @@ pub const COLUMNS_SQL: &str = "WITH RECURSIVE seen AS ( \
        CASE WHEN t.typtype::pg_catalog.text OPERATOR(pg_catalog.=) 'e' THEN \
          ARRAY(SELECT e.enumlabel::pg_catalog.text FROM pg_catalog.pg_enum AS e \
            WHERE e.enumtypid OPERATOR(pg_catalog.=) t.oid ORDER BY e.enumsortorder) END, \
-       EXISTS (SELECT FROM pg_catalog.pg_index AS i WHERE i.indrelid OPERATOR(pg_catalog.=) c.attrelid AND i.indisunique AND i.indisvalid \
-         AND i.indpred IS NULL AND i.indnkeyatts OPERATOR(pg_catalog.=) 1 AND i.indkey[0] OPERATOR(pg_catalog.=) c.attnum OFFSET 0) \
+       pg_catalog.to_json(ARRAY(SELECT (SELECT pg_catalog.json_agg(attname) FROM pg_catalog.pg_attribute \
+           WHERE attrelid OPERATOR(pg_catalog.=) c.attrelid AND attnum OPERATOR(pg_catalog.=) ANY (k.numbers)) \
+         FROM pg_catalog.pg_index AS i, LATERAL (SELECT (i.indkey::pg_catalog.int2[])[0:i.indnkeyatts OPERATOR(pg_catalog.-) 1]) AS k(numbers) \
+         WHERE i.indrelid OPERATOR(pg_catalog.=) c.attrelid AND i.indisunique AND i.indisvalid AND i.indpred IS NULL AND i.indexprs IS NULL \
+           AND c.attnum OPERATOR(pg_catalog.=) ANY (k.numbers))) \
      FROM seen AS c JOIN base AS b ON b.domain OPERATOR(pg_catalog.=) c.atttypid \
      JOIN pg_catalog.pg_type AS t ON t.oid OPERATOR(pg_catalog.=) b.oid AND t.typtype::pg_catalog.text OPERATOR(pg_catalog.<>) 'd' \
      JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) t.typnamespace";
@@ -201,7 +204,7 @@ impl Catalog {
                 collation: row.try_get(9)?,
                 collation_changed: row.try_get(10)?,
                 enum_labels: row.try_get(11)?,
-                unique: row.try_get(12)?,
+                unique_keys: row.try_get::<_, tokio_postgres::types::Json<_>>(12)?.0,
             };
             let table_columns = by_oid.entry(row.try_get(0)?).or_default();
             table_columns.insert(row.try_get(1)?, column);

@@ -37,27 +37,34 @@ impl PostgreSqlConnector {
         rules: &[TableErasure],
         catalog: &mut Catalog,
     ) -> Result<(), ConnectorError> {
-        for (table, key) in rules.iter().filter_map(TableErasure::parent_column) {
-            let (name, quoted) = (catalog::split_table_name(table), quote_ident(key));
+        for rule in rules {
+            let Some((table, key)) = rule.parent_column() else {
+                continue;
+            };
+            let columns = Vec::from_iter(rule.key_scope.iter().chain([key]).cloned());
+            let quoted = Vec::from_iter(columns.iter().map(|name| quote_ident(name))).join(", ");
+            let name = catalog::split_table_name(table);
             let index = rules
                 .iter()
                 .position(|rule| catalog::split_table_name(&rule.table) == name);
             if let Some(column) = index
                 .and_then(|index| catalog.tables.get_mut(&index)?.columns.get_mut(key))
-                .filter(|column| !column.unique)
+                .filter(|column| !joins::is_unique_parent_key(rule, &column.unique_keys))
             {
                 let sql = format!(
-                    "SELECT FROM {}.{} WHERE {quoted} IS NOT NULL GROUP BY {quoted} HAVING pg_catalog.count(*) OPERATOR(pg_catalog.>) 1 LIMIT 1",
+                    "SELECT FROM {}.{} WHERE ({quoted}) IS NOT NULL GROUP BY {quoted} HAVING pg_catalog.count(*) OPERATOR(pg_catalog.>) 1 LIMIT 1",
                     quote_ident(&name.0),
                     quote_ident(&name.1)
                 );
-                column.unique = self
+                let duplicates = self
                     .await_query(
                         connection.session.client.query(&sql, &[]),
                         "check a parentKey",
                     )
-                    .await?
-                    .is_empty();
+                    .await?;
+                column
+                    .unique_keys
+                    .extend(duplicates.is_empty().then_some(columns));
             }
         }
         Ok(())

@@ -14,9 +14,9 @@ use super::column_types::MatchableType;
 use super::comparison::ColumnComparison;
 use super::statements::quote_ident;
 use super::table_joins::{ColumnPair, ReferencingTable, TableJoin, build_graph};
+use crate::embedded_keys::EmbeddedKey;
 use crate::enums::check_enum_label;
 use crate::joins::{self, Join, RuleJoins};
-use crate::json_fields;
 use crate::rule_graph::RuleGraph;
 use domicile_api::rights_targets::TableErasure;
 use domicile_shared::target_error::{FailureReason, TargetError};
@@ -47,8 +47,8 @@ pub struct ResolvedRule {
     pub joins: Vec<TableJoin>,
     /// Whether a join ignores empty keys, which applications without foreign keys write in place of NULL.
     pub skips_empty_keys: bool,
-    /// The type of the compared column, and the `jsonPath` in it.
-    pub json_field: Option<(String, String)>,
+    /// The type of the compared column, and the key in it.
+    pub embedded_key: Option<(String, EmbeddedKey)>,
     /// The columns of foreign keys that must be NULL.
     pub null_keys: Vec<Vec<String>>,
     /// A row is skipped while another data subject's row refers to it by one of these keys.
@@ -64,21 +64,26 @@ impl ResolvedRule {
     /// Returns what the rule compares of a column, such as `t."payload"`.
     #[must_use]
     pub fn operand(&self, column: String) -> String {
-        self.json_field
+        self.embedded_key
             .as_ref()
-            .and_then(|(type_name, path)| json_fields::postgresql_sql(&column, type_name, path))
+            .and_then(|(type_name, key)| key.postgresql_sql(&column, type_name))
             .unwrap_or(column)
     }
 
     /// Returns the condition that row `t` refers to `key`.
     #[must_use]
     pub fn join_condition(&self, pair: &ColumnPair, key: &str) -> String {
-        let cast = if self.json_field.is_some() {
+        let cast = if self.embedded_key.is_some() {
             "::pg_catalog.text"
         } else {
             ""
         };
-        let filter = if self.skips_empty_keys {
+        let filter = if self.skips_empty_keys
+            && self
+                .joins
+                .iter()
+                .any(|join| join.column_pairs.first() == Some(pair))
+        {
             format!(" AND {key}::pg_catalog.text OPERATOR(pg_catalog.<>) ''")
         } else {
             String::new()
@@ -185,7 +190,7 @@ fn add_joins(
             .tables
             .get(&index)
             .and_then(|table| table.columns.get(name))
-            .is_some_and(|column| column.unique)
+            .map(|column| &column.unique_keys)
     })?;
     let oids: Vec<u32> = rules.iter().map(|rule| rule.oid).collect();
     for (index, ((rule, spec), joins)) in rules.iter_mut().zip(specs).zip(resolved).enumerate() {
@@ -193,14 +198,14 @@ fn add_joins(
         let Some(table) = catalog.tables.get(&index) else {
             continue;
         };
-        let referencing = rule
+        let joined = rule
             .joins
             .last()
             .and_then(|join| catalog.tables.get(join.rules.first()?));
         for ((column, name), child) in spec
             .referenced_by
             .iter()
-            .zip(referencing)
+            .zip(joined)
             .filter(|_| spec.parent_key.is_some())
         {
             readable_column(name, child, column)?;
@@ -209,20 +214,22 @@ fn add_joins(
             .joins
             .iter_mut()
             .flat_map(|join| &mut join.column_pairs);
-        for pair in pairs.filter(|pair| spec.follow.contains_key(&pair.column)) {
+        for pair in pairs.filter(|pair| {
+            spec.follow.contains_key(&pair.column) || spec.key_scope.contains(&pair.column)
+        }) {
             // Without a foreign key, only the column's type shows which operator applies.
             let column = readable_column(&spec.table, table, &pair.column)?;
-            let parent = spec.parent_column().and_then(|(table, key)| {
-                catalog
-                    .tables
-                    .get(&graph.rules_of(graph.table_by_name(table)?).next()?.0)?
-                    .columns
-                    .get(key)
-            });
-            if parent.is_some_and(|key| {
-                column.collation.is_some() && column.collation != key.collation
-                    || column.type_name == "citext" && key.type_name != "citext"
-            }) {
+            let parent = spec
+                .parent_column()
+                .zip(joined)
+                .map(|((name, _), parent)| readable_column(name, parent, &pair.referenced))
+                .transpose()?;
+            if spec.key_pattern.is_none()
+                && parent.is_some_and(|key| {
+                    column.collation.is_some() && column.collation != key.collation
+                        || column.type_name == "citext" && key.type_name != "citext"
+                })
+            {
                 return Err(refused_error(format!(
                     "{}.{} has another collation than its parentKey, so the rule could match rows of other data subjects: give both the same type and collation",
                     spec.table, pair.column
@@ -390,11 +397,11 @@ fn resolve_rule(rule: &TableErasure, table: &CatalogTable) -> Result<ResolvedRul
     check_table(rule, table)?;
     let name = &rule.table;
     let (schema, table_name) = split_table_name(name);
-    let json_field = resolve_json_field(rule, table)?;
+    let embedded_key = resolve_embedded_key(rule, table)?;
     let mut columns = Vec::with_capacity(rule.columns.len());
     for (column, identifier) in &rule.columns {
         let definition = readable_column(name, table, column)?;
-        let column_type = MatchableType::from_type_name(&definition.type_schema, &definition.type_name).or(json_field.as_ref().map(|_| MatchableType::Text)).ok_or_else(|| {
+        let column_type = MatchableType::from_type_name(&definition.type_schema, &definition.type_name).or(embedded_key.as_ref().map(|_| MatchableType::Text)).ok_or_else(|| {
             refused_error(format!(
                 "{name}.{column} is of type {}, which cannot be compared with an identifier. The supported types are smallint, integer, \
                  bigint, numeric, uuid, text, varchar, char and citext",
@@ -437,7 +444,7 @@ fn resolve_rule(rule: &TableErasure, table: &CatalogTable) -> Result<ResolvedRul
         schema,
         table: table_name,
         oid: table.oid,
-        json_field,
+        embedded_key,
         skips_empty_keys: rule.parent_key.is_some(),
         primary_key: table.primary_key.clone(),
         is_materialized_view: table.relkind == "m",
@@ -448,26 +455,24 @@ fn resolve_rule(rule: &TableErasure, table: &CatalogTable) -> Result<ResolvedRul
     })
 }
 
-fn resolve_json_field(
+fn resolve_embedded_key(
     rule: &TableErasure,
     table: &CatalogTable,
-) -> Result<Option<(String, String)>, TargetError> {
-    let (Some(path), Some(name)) = (
-        &rule.json_path,
+) -> Result<Option<(String, EmbeddedKey)>, TargetError> {
+    let (Some(key), Some(name)) = (
+        EmbeddedKey::of(rule),
         rule.columns.keys().chain(rule.follow.keys()).next(),
     ) else {
         return Ok(None);
     };
     let column = readable_column(&rule.table, table, name)?;
-    if column.type_schema != "pg_catalog"
-        || json_fields::postgresql_sql("", &column.type_name, path).is_none()
-    {
+    if column.type_schema != "pg_catalog" || key.postgresql_sql("", &column.type_name).is_none() {
         return Err(refused_error(format!(
-            "{}.{name} is of type {}, which holds no JSON: remove jsonPath",
+            "{}.{name} is of type {}, but jsonPath needs JSON or text, and keyPattern alone needs text or varchar",
             rule.table, column.type_name
         )));
     }
-    Ok(Some((column.type_name.clone(), path.clone())))
+    Ok(Some((column.type_name.clone(), key)))
 }
 
 /// Builds the `only` filter for a column. Returns `None` if the value is not valid for the column's

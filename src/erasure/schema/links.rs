@@ -34,6 +34,10 @@ pub struct Link<'a> {
     pub source: LinkSource<'a>,
     /// The parent's unique column, unless a foreign key names it.
     pub key: Option<&'a Column>,
+    /// The columns of both tables within which `key` is unique.
+    pub scope: Vec<String>,
+    /// The text around `key` in `column`.
+    pub pattern: Option<String>,
     /// The type that a polymorphic column has for this parent.
     pub filter: Option<(&'a Column, String)>,
     /// The number of sampled values, and of those that the parent has.
@@ -65,6 +69,8 @@ impl<'a> Link<'a> {
             column,
             source,
             key,
+            scope: Vec::new(),
+            pattern: None,
             filter: None,
             tested: 0,
             matched: 0,
@@ -144,7 +150,8 @@ impl<'a> Link<'a> {
             _ => {
                 self.column.is_matchable()
                     && self.key.is_some_and(|key| {
-                        key.class() == self.column.class() && is_valid_name(&key.name)
+                        (key.class() == self.column.class() || self.pattern.is_some())
+                            && is_valid_name(&key.name)
                     })
             }
         };
@@ -156,6 +163,11 @@ impl<'a> Link<'a> {
             && names
                 .chain([&self.child.name, &self.parent.name])
                 .all(|name| is_valid_name(name))
+    }
+
+    /// Returns whether a `referencedBy` rule can select the parent.
+    pub fn is_reversible(&self) -> bool {
+        self.is_joinable() && self.scope.is_empty() && self.pattern.is_none()
     }
 
     /// Returns the value of `follow` or `referencedBy` that joins `table`.
@@ -181,11 +193,9 @@ impl<'a> Links<'a> {
         let names = TableNames::new(schema, subject);
         for child in &schema.tables {
             for column in &child.columns {
-                let is_declared = links
-                    .outgoing(child.oid)
-                    .iter()
-                    .any(|link| link.columns.contains(&column));
-                if !is_declared && let Some((parent, source)) = names.guess_parent(child, column) {
+                if !links.has_column(child, column)
+                    && let Some((parent, source)) = names.guess_parent(child, column)
+                {
                     links.add(Link::new(child, column, parent, source));
                 }
             }
@@ -240,6 +250,12 @@ impl<'a> Links<'a> {
             outgoing.push(link.clone());
             self.incoming.entry(link.parent.oid).or_default().push(link);
         }
+    }
+
+    pub fn has_column(&self, child: &Table, column: &Column) -> bool {
+        self.outgoing(child.oid)
+            .iter()
+            .any(|link| link.columns.contains(&column))
     }
 
     pub fn incoming(&self, table: u32) -> &[Link<'a>] {

@@ -44,6 +44,7 @@ pub fn rule_columns(rule: &TableErasure) -> impl Iterator<Item = &String> {
     conditions
         .chain(rule.follow.keys())
         .chain(&rule.clear_columns)
+        .chain(&rule.key_scope)
 }
 
 /// Returns the columns in a rule's `referencedBy` and `parentKey` that the backup lacks, as `TABLE.COLUMN`.
@@ -92,6 +93,14 @@ pub fn prune_rules(mut rules: Vec<TableErasure>, tables: &RestoredTables) -> Vec
             rule.referenced_by.is_empty() && missing_references(rule, tables).next().is_some();
         rule.follow
             .retain(|column, _| has(column) && !lacks_parent_key);
+        // Without a column of its scope, the replay runs a rule only if the values of `parentKey` are still unique.
+        let parent = rule
+            .follow
+            .values()
+            .find_map(|name| tables.get(&split_name(name)));
+        rule.key_scope.retain(|column| {
+            has(column) && parent.is_some_and(|parent| parent.columns.contains(column))
+        });
         // With one condition fewer, the rule would match other data subjects. Without any column to
         // clear, it would delete rows that must be kept.
         let mut conditions = rule.columns.keys().chain(rule.only.keys());
@@ -110,6 +119,7 @@ pub fn prune_rules(mut rules: Vec<TableErasure>, tables: &RestoredTables) -> Vec
             .filter(|rule| rule.joined_tables().next().is_none())
         {
             rule.parent_key = None;
+            rule.key_scope.clear();
         }
         let previous_count = rules.len();
         rules.retain(|rule| {
@@ -192,6 +202,7 @@ pub fn apply_renames(
                 .unwrap_or(key)
                 .clone()
         });
+        rule.key_scope = rule.key_scope.into_iter().map(&former_column).collect();
         rule.columns = rename_keys(rule.columns);
         rule.only = rename_keys(rule.only);
         rule.clear_with = rename_keys(rule.clear_with);

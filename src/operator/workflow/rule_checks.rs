@@ -120,6 +120,29 @@ pub(super) fn check_sql_rules(spec: &RightsWorkflowSpec, target: &Target) -> Vec
                     "jsonPath applies to exactly one column in where or follow: remove the others"
                 ))
             }
+            None if rule.key_pattern.is_some()
+                && (
+                    rule.follow.len(),
+                    rule.columns.len() + rule.referenced_by.len(),
+                ) != (1, 0) =>
+            {
+                Err(anyhow::anyhow!(
+                    "keyPattern applies to exactly one column in follow, in a rule without where and referencedBy"
+                ))
+            }
+            None if !rule.key_scope.is_empty()
+                && (rule.parent_key.is_none()
+                    || rule.follow.is_empty()
+                    || rule.has_embedded_key()
+                    || rule
+                        .key_scope
+                        .iter()
+                        .any(|column| rule.follow.contains_key(column))) =>
+            {
+                Err(anyhow::anyhow!(
+                    "keyScope needs parentKey and another column in follow, and excludes jsonPath and keyPattern"
+                ))
+            }
             None if rule.ignore_other_references
                 && (rule.referenced_by.is_empty() || rule.clear_columns.is_empty()) =>
             {

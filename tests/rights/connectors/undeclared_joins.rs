@@ -1,4 +1,4 @@
-//! Tests `parentKey` and `jsonPath` on PostgreSQL and MariaDB.
+//! Tests `parentKey`, `keyScope`, `keyPattern` and `jsonPath` on PostgreSQL and MariaDB.
 
 use super::sql_fixture::SqlFixture;
 use super::suite::{assert_absent, erase_ok, identifiers};
@@ -74,4 +74,45 @@ async fn parent_key_is_refused_if_the_child_ignores_case() {
         findings.contains("edit.who has another collation"),
         "{findings}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn key_pattern_matches_the_whole_key_and_its_surroundings_exactly() {
+    let schema = r#"CREATE TABLE users (id int PRIMARY KEY, name varchar(9) UNIQUE); INSERT INTO users VALUES (1, 'ann');
+        CREATE TABLE roster (id int PRIMARY KEY, jid varchar(40)); CREATE TABLE job (id int PRIMARY KEY, args json);
+        CREATE TABLE cache (name varchar(20) PRIMARY KEY, id int);
+        INSERT INTO roster VALUES (1, 'ann@a.de'), (2, 'ann@a.de/phone/2'), (10, 'joann@a.de'), (11, 'ann@a.de.org'), (12, 'ann@axde'),
+          (13, 'bob@a.de/ann@a.de'), (14, 'Ann@a.de'), (15, 'ann'), (25, NULL);
+        INSERT INTO job VALUES (1, '{"by": "gid://shop/User/1"}'), (40, '{"by": "gid://shop/Post/1"}'), (60, '{"by": "gid://shop/User/1/2"}');
+        INSERT INTO cache VALUES ('ü?:1', 1), ('ü?:11', 10), ('ü?:1x', 20), ('ü?:', 30), (':1', 15), ('ü?:1.0', 25)"#;
+    let rules =
+        "{table: roster, follow: {jid: users}, parentKey: name, keyPattern: '{key}@a.de/*'},
+        {table: job, follow: {args: users}, jsonPath: by, keyPattern: 'gid://shop/User/{key}'},
+        {table: cache, follow: {name: users}, keyPattern: 'ü?:{key}'}";
+    for app in SqlFixture::both(schema).await {
+        assert_erases(&app, rules, &["roster", "job", "cache"]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn key_scope_spares_the_namesake_in_another_tenant() {
+    let schema = "CREATE TABLE users (id int PRIMARY KEY, realm varchar(9), name varchar(9), UNIQUE (realm, name));
+        CREATE TABLE login (id int PRIMARY KEY, realm varchar(9), who varchar(9));
+        INSERT INTO users VALUES (1, '', 'ann'), (100, 'b', 'ann'); INSERT INTO login SELECT * FROM users";
+    let rule = |scope| {
+        format!("{{table: login, follow: {{who: users}}, parentKey: name, keyScope: [{scope}]}}")
+    };
+    for app in SqlFixture::both(schema).await {
+        let findings = app
+            .findings(&format!(
+                "erase: [{{table: users, where: {{id: userId}}}}, {}]",
+                rule("id")
+            ))
+            .await;
+        assert!(
+            findings.contains("users has no unique column name"),
+            "{findings}"
+        );
+        assert_erases(&app, &rule("realm"), &["users", "login"]).await;
+    }
 }

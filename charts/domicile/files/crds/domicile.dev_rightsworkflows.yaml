@@ -2554,6 +2554,29 @@ spec:
                                 minLength: 1
                                 pattern: ^[A-Za-z_][A-Za-z0-9_-]*(\.[A-Za-z_][A-Za-z0-9_-]*)*$
                                 type: string
+                              keyPattern:
+                                description: >-
+                                  Text around the parent's key in the only column of `follow`, as in
+                                  `gid://shop/User/{key}`. A final `/*` matches any path, or none.
+                                maxLength: 200
+                                minLength: 5
+                                pattern: ^[^{}*[:cntrl:]]*[{]key[}]([^{}*[:cntrl:]]*|[^{}*/[:cntrl:]]*/[*])$
+                                type: string
+                                x-kubernetes-validations:
+                                - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                                  rule: "!self.contains('\\uFFFD')"
+                              keyScope:
+                                description: >-
+                                  Columns within which `parentKey` is unique, such as `tenant_id`. Both tables
+                                  must have them, and `follow` compares them too.
+                                items:
+                                  maxLength: 64
+                                  minLength: 1
+                                  pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
+                                  type: string
+                                maxItems: 3
+                                type: array
+                                x-kubernetes-list-type: set
                               only:
                                 additionalProperties:
                                   maxLength: 64
@@ -2568,8 +2591,8 @@ spec:
                               parentKey:
                                 description: >-
                                   Column of the parent table whose values the column in `follow` or
-                                  `referencedBy` holds, if no foreign key declares that. It must have a unique index of its own.
-                                  For `follow`, it defaults to the primary key.
+                                  `referencedBy` holds, if no foreign key declares that. It must have a unique index, of its own
+                                  or with `keyScope`. For `follow`, it defaults to the primary key.
                                 maxLength: 64
                                 minLength: 1
                                 pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
@@ -3650,6 +3673,29 @@ spec:
                                 minLength: 1
                                 pattern: ^[A-Za-z_][A-Za-z0-9_-]*(\.[A-Za-z_][A-Za-z0-9_-]*)*$
                                 type: string
+                              keyPattern:
+                                description: >-
+                                  Text around the parent's key in the only column of `follow`, as in
+                                  `gid://shop/User/{key}`. A final `/*` matches any path, or none.
+                                maxLength: 200
+                                minLength: 5
+                                pattern: ^[^{}*[:cntrl:]]*[{]key[}]([^{}*[:cntrl:]]*|[^{}*/[:cntrl:]]*/[*])$
+                                type: string
+                                x-kubernetes-validations:
+                                - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                                  rule: "!self.contains('\\uFFFD')"
+                              keyScope:
+                                description: >-
+                                  Columns within which `parentKey` is unique, such as `tenant_id`. Both tables
+                                  must have them, and `follow` compares them too.
+                                items:
+                                  maxLength: 64
+                                  minLength: 1
+                                  pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
+                                  type: string
+                                maxItems: 3
+                                type: array
+                                x-kubernetes-list-type: set
                               only:
                                 additionalProperties:
                                   maxLength: 64
@@ -3664,8 +3710,8 @@ spec:
                               parentKey:
                                 description: >-
                                   Column of the parent table whose values the column in `follow` or
-                                  `referencedBy` holds, if no foreign key declares that. It must have a unique index of its own.
-                                  For `follow`, it defaults to the primary key.
+                                  `referencedBy` holds, if no foreign key declares that. It must have a unique index, of its own
+                                  or with `keyScope`. For `follow`, it defaults to the primary key.
                                 maxLength: 64
                                 minLength: 1
                                 pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$

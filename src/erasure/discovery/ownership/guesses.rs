@@ -71,6 +71,15 @@ impl<'a> Ownership<'a> {
                 None
             }
             () if link.filter.is_some() => Some(5),
+            // An entry of a list names someone, but belongs to the list.
+            () if link.pattern.is_some()
+                && !link.names_owner()
+                && self.links_from(link.child).any(|other| {
+                    other.is_declared() && other.is_mandatory() && other.extends_parent()
+                }) =>
+            {
+                None
+            }
             () if link.names_parent() || role == self.evidence.subject.table.noun() => Some(0),
             // A page or a dashboard outlives its owner.
             () if role == "owner"
@@ -346,7 +355,7 @@ impl<'a> Ownership<'a> {
         // Workers see the sharing of a row only through foreign keys and rules.
         let is_visible = incoming.iter().all(|link| {
             link.is_declared()
-                || self.is_owned(link.child) && link.is_joinable() && link.filter.is_none()
+                || self.is_owned(link.child) && link.is_reversible() && link.filter.is_none()
         });
         let has_container = !table.noun().ends_with("address")
             && self
@@ -357,7 +366,7 @@ impl<'a> Ownership<'a> {
         let routes = incoming.iter().filter(|link| {
             (!is_library || self.accounts.contains(&link.child.oid))
                 && self.is_owned(link.child)
-                && link.is_joinable()
+                && link.is_reversible()
                 && link.child.schema == table.schema
                 && (is_named
                     && (link.is_declared()

@@ -37,7 +37,7 @@ fn column(kind: ColumnType, type_name: &str) -> ColumnInfo {
         generated: false,
         in_primary_key: false,
         indexed: false,
-        unique: false,
+        unique_keys: Vec::new(),
     }
 }
 

@@ -296,6 +296,10 @@ pub const ALL_TABLES_SQL: &str = concat!(
        array_remove(f.oids, c.oid)::int8[] AS descendants, \
        ARRAY(SELECT a.attname FROM pg_constraint AS k JOIN pg_attribute AS a ON a.attrelid = c.oid AND a.attnum = ANY (k.conkey) \
          WHERE k.conrelid = c.oid AND k.contype = 'p' ORDER BY a.attnum) AS primary_key, \
+       ARRAY(SELECT (SELECT json_agg(attname ORDER BY attnum) FROM pg_attribute \
+           WHERE attrelid = c.oid AND attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1])) FROM pg_index \
+         WHERE indrelid = c.oid AND indisunique AND indisvalid AND indnkeyatts > 1 AND indpred IS NULL AND indexprs IS NULL \
+         ORDER BY indexrelid) AS composite_keys, \
        ARRAY(SELECT DISTINCT a.attname FROM pg_constraint AS k, \
          LATERAL (SELECT attname FROM pg_attribute WHERE attrelid = k.conrelid AND attnum = ANY (k.conkey) OFFSET 0) AS a \
          WHERE k.conrelid = ANY (array_remove(f.oids, c.oid)) AND k.contype = 'f' AND k.conparentid = 0) AS descendant_key_columns, \

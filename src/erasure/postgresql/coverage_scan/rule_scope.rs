@@ -71,7 +71,11 @@ pub fn find_polymorphic_columns<'s>(
         // A foreign key refers to only one table, so it is not polymorphic.
         let is_foreign_key =
             |name: &&String| columns.iter().any(|c| c.name == **name && c.in_foreign_key);
-        let matched = rule.columns.keys().chain(rule.follow.keys());
+        let matched = rule
+            .columns
+            .keys()
+            .chain(rule.follow.keys())
+            .chain(&rule.key_scope);
         for column in matched.filter(|name| !is_foreign_key(name)) {
             let names = columns.iter().map(|c| c.name.as_str());
             polymorphic.extend(discriminator_column(column, names).map(|discriminator| {

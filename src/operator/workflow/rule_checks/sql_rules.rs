@@ -75,10 +75,13 @@ impl<'a> SqlRules<'a> {
                     .columns
                     .keys()
                     .chain(rule.only.keys())
-                    .chain(rule.follow.keys());
+                    .chain(rule.follow.keys())
+                    .chain(&rule.key_scope);
                 if own.any(|c| is_column(&rule.table, c))
                     || rule.referenced_by.iter().any(|(c, t)| is_column(t, c))
-                    || rule.parent_column().is_some_and(|(t, c)| is_column(t, c))
+                    || rule.parent_column().is_some_and(|(t, key)| {
+                        rule.key_scope.iter().chain([key]).any(|c| is_column(t, c))
+                    })
                 {
                     return Some(format!(
                         "the {list} rule for table {} in target {name}",
