@@ -82,7 +82,8 @@ impl EmbeddedKey {
     }
 }
 
-fn escape_regex(text: &str) -> String {
+/// Makes a text match only itself in a regular expression.
+pub fn escape_regex(text: &str) -> String {
     text.chars()
         .flat_map(|c| {
             c.is_ascii_punctuation()

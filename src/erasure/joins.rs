@@ -125,9 +125,19 @@ fn follow_joins(
                 listed.rule.table
             )));
         };
+        let rules = source_rules(graph, index, table)?;
+        let mut column_pairs =
+            resolve_column_pairs(graph, index, listed, followed, table, &columns)?;
+        column_pairs.extend(
+            listed
+                .rule
+                .key_scope
+                .iter()
+                .map(|name| (name.clone(), name.clone())),
+        );
         joins.push(Join {
-            rules: source_rules(graph, index, table)?,
-            column_pairs: resolve_column_pairs(graph, index, listed, followed, table, &columns)?,
+            rules,
+            column_pairs,
         });
     }
     Ok(joins)
@@ -205,14 +215,7 @@ fn resolve_column_pairs(
         return Ok(key.pairs().map(|(a, b)| (a.clone(), b.clone())).collect());
     }
     if let ([column], Some([id])) = (columns, graph.parent_key(listed.rule, followed_table)) {
-        let mut pairs = vec![((*column).clone(), id.clone())];
-        pairs.extend(
-            listed
-                .rule
-                .key_scope
-                .iter()
-                .map(|name| (name.clone(), name.clone())),
-        );
+        let pairs = vec![((*column).clone(), id.clone())];
         if keys_to_followed().any(|key| key.pairs().any(|pair| pair == (*column, id))) {
             return Ok(pairs);
         }
@@ -258,13 +261,12 @@ fn resolve_column_pairs(
 /// Rejects a join that differs from the foreign key of the same column.
 fn check_parent_key(rule: &TableErasure, key: &ForeignKey<'_>) -> Result<(), JoinError> {
     if (rule.parent_key.is_none() || rule.parent_key.as_slice() == key.referenced)
-        && rule.key_scope.is_empty()
         && rule.key_pattern.is_none()
     {
         return Ok(());
     }
     Err(JoinError::new(format!(
-        "the rule for {} contradicts the foreign key to {} ({}): remove parentKey, keyScope and keyPattern",
+        "the rule for {} contradicts the foreign key to {} ({}): remove parentKey and keyPattern",
         rule.table,
         key.constraint.parent_name,
         key.referenced.join(", ")

@@ -234,10 +234,11 @@ impl<'a> Reach<'a> {
                 let referenced = key
                     .map(|key| key.referenced)
                     .or(self.graph.parent_key(rule, parent));
-                self.keeps_key_within(parent, referenced.unwrap_or_default(), depth - 1)
-                    && (rule.key_scope.is_empty()
-                        || self.keeps_key_within(parent, &rule.key_scope, depth - 1))
-                    && !key.is_some_and(|key| self.unlinks(key))
+                self.keeps_key_within(
+                    parent,
+                    &[referenced.unwrap_or_default(), &rule.key_scope].concat(),
+                    depth - 1,
+                ) && !key.is_some_and(|key| self.unlinks(key))
             })
         };
         depth > 0

@@ -510,7 +510,10 @@ pub fn clears_only_matched_columns(rule: &TableErasure) -> bool {
     // A JSON document is content, and not only a reference.
     rule.json_path.is_none()
         && !rule.clear_columns.is_empty()
-        && rule.clear_columns.iter().all(|c| matches_column(rule, c))
+        && rule
+            .clear_columns
+            .iter()
+            .all(|c| matches_column(rule, c) || rule.key_scope.contains(c))
 }
 
 /// Returns all nodes that are reachable from `start` through `next`, including `start`.

@@ -185,8 +185,9 @@ impl<'a> PathBuilder<'a, '_> {
             self.reach.schema.is_mysql,
         );
 
+        // A subquery drops the expression's explicit collation, which would rule out the parent's index.
         let source = format!(
-            "{} AS t{inner} WHERE {} = {field}",
+            "{} AS t{inner} WHERE {} = (SELECT {field})",
             self.sql.table_sql(parent),
             self.render(&Expression::Column(key), inner)
         );

@@ -133,10 +133,18 @@ pub fn list_gaps<'a>(reach: &Reach<'a>) -> Vec<Gap<'a>> {
 /// Returns whether an erasure removes a unique text of the account that a later rule could need as its `parentKey`.
 fn loses_user_names(reach: &Reach<'_>) -> bool {
     reach.subject_table().is_some_and(|table| {
-        let mut names = table.columns.iter().filter(|c| {
-            c.unique && c.class() == TypeClass::Text && !c.is_email() && !c.is_secret()
-        });
-        names.any(|c| !reach.keeps_key(table.oid, std::slice::from_ref(&c.name)))
+        let sole = table
+            .columns
+            .iter()
+            .filter(|c| c.unique)
+            .map(|c| std::slice::from_ref(&c.name));
+        let is_name = |name: &String| {
+            table
+                .column(name)
+                .is_some_and(|c| c.class() == TypeClass::Text && !c.is_email() && !c.is_secret())
+        };
+        sole.chain(table.composite_keys.iter().map(Vec::as_slice))
+            .any(|key| key.iter().any(is_name) && !reach.keeps_key(table.oid, key))
     })
 }
 

@@ -235,6 +235,17 @@ impl ColumnProfile {
         self.count > 0 && self.opaque == self.count
     }
 
+    /// Returns whether most rows name a data subject, and none names two.
+    pub fn describes_subjects(&self) -> bool {
+        self.mentions.len() >= MIN_VALUES.max(self.hashes.len() / 2)
+            && self.mentions.is_sorted_by(|a, b| a.0 < b.0)
+    }
+
+    /// Returns whether two columns of a table are equal in every row.
+    pub fn equals(&self, other: &Self) -> bool {
+        self.count >= MIN_VALUES && self.hashes == other.hashes
+    }
+
     /// Returns whether a row names a data subject other than the one in its `owner` column.
     pub fn mentions_others(&self, owner: Option<&Self>) -> bool {
         self.mentions

@@ -73,6 +73,8 @@ fn link_to_subject<'a>(
 /// Why a table's owner is in doubt, the most urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum QuestionReason {
+    /// Only its creator has changed each sampled row.
+    SoleEditor,
     /// It refers to an account in a role that need not be the owner's, or cannot outlive an owned row.
     Role,
     /// The guess is one of several people.
@@ -158,8 +160,18 @@ fn list_owner_candidates<'a>(
         return Vec::new();
     }
     let is_audited = links.clone().any(is_handler);
+    let values = |link: &Link<'_>| evidence.sample.profile(table, link.column);
+    let has_sole_editor = links.clone().any(|editor| {
+        is_handler(editor)
+            && links.clone().any(|creator| {
+                is_account(creator)
+                    && !is_handler(creator)
+                    && values(creator).equals(values(editor))
+            })
+    });
     let linked = links.filter_map(|link| {
         let reason = match (is_account(link), evidence.is_shared(link)) {
+            (true, false) if has_sole_editor => QuestionReason::SoleEditor,
             (true, false) if !is_audited => QuestionReason::Role,
             (true, is_shared) if !is_shared || link.names_owner() => QuestionReason::MaybeShared,
             (false, false) if link.is_declared() && link.is_mandatory() => QuestionReason::Role,

@@ -98,6 +98,7 @@ impl<'a> Ownership<'a> {
             || ownership.add_all(Self::find_field)
         {}
         ownership.add_all(Self::find_referrers);
+        ownership.add_all(Self::find_sole_users);
         while ownership.add_stated() {}
         ownership
     }

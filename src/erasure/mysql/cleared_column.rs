@@ -6,6 +6,7 @@ use mysql_async::Value;
 
 use super::columns::ColumnType;
 use super::quote_identifier;
+use crate::embedded_keys::escape_regex;
 
 /// The placeholder in a `clearWith` value that expands to a different string in every row.
 const RANDOM_PLACEHOLDER: &str = "{random}";
@@ -137,18 +138,6 @@ impl ClearedColumn {
         // A comparison with NULL is never true, so NULL counts as cleared.
         (sql, parameters)
     }
-}
-
-/// Escapes a string for literal use in a regular expression.
-fn escape_regex(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_ascii_punctuation() {
-            escaped.push('\\');
-        }
-        escaped.push(c);
-    }
-    escaped
 }
 
 #[cfg(test)]

@@ -46,6 +46,15 @@ pub enum ColumnType {
 }
 
 impl ColumnType {
+    /// Returns the type of a key that is extracted from a value, whatever its column's character set.
+    #[must_use]
+    pub fn embedded_key() -> Self {
+        Self::Text {
+            charset: "utf8mb4".into(),
+            collation: "utf8mb4_bin".into(),
+        }
+    }
+
     #[must_use]
     pub fn is_text(&self) -> bool {
         matches!(self, Self::Text { .. })

@@ -302,6 +302,7 @@ impl RowQuery<'_> {
             self.add_candidates(
                 tree.rule,
                 rule.columns.iter().map(|c| rule.operand(&alias, &c.name)),
+                false,
             )?;
         }
         for only in &rule.only {
@@ -314,6 +315,7 @@ impl RowQuery<'_> {
                 self.add_candidates(
                     branch.rule,
                     columns.iter().map(|name| rule.operand(&alias, name)),
+                    rule.embedded_key.is_some(),
                 )?;
                 continue;
             }
@@ -340,6 +342,7 @@ impl RowQuery<'_> {
         &mut self,
         rule: usize,
         operands: impl Iterator<Item = String>,
+        is_embedded: bool,
     ) -> Option<()> {
         let candidates = self.criteria.by_rule.get(rule)?;
         if candidates.subjects_by_values.is_empty() {
@@ -347,7 +350,11 @@ impl RowQuery<'_> {
         }
         let columns = self.rules.get(rule)?.columns.iter().zip(operands);
         for ((column, expression), values) in columns.zip(&candidates.values) {
-            let (condition, parameters) = column.matcher.condition(&expression, values);
+            let mut matcher = column.matcher.clone();
+            if is_embedded && matcher.kind.is_text() {
+                matcher.kind = ColumnType::embedded_key();
+            }
+            let (condition, parameters) = matcher.condition(&expression, values);
             self.conditions.push(condition);
             self.parameters.extend(parameters);
             self.match_expressions

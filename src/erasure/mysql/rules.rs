@@ -352,10 +352,7 @@ fn resolve_rule(
     for (column, identifier) in &rule.columns {
         let info = require_column(name, table, column)?;
         let kind = match rule.json_path {
-            Some(_) => ColumnType::Text {
-                charset: "utf8mb4".into(),
-                collation: "utf8mb4_bin".into(),
-            },
+            Some(_) => ColumnType::embedded_key(),
             None => info.kind.clone(),
         };
         if !kind.can_hold_identifier() {

@@ -8,6 +8,7 @@
 use postgres_protocol::escape::escape_literal;
 
 use super::statements::quote_ident;
+use crate::embedded_keys::escape_regex;
 
 /// The placeholder in `clearWith` that expands to a different random string in each row.
 const RANDOM_PLACEHOLDER: &str = "{random}";
@@ -189,18 +190,6 @@ impl ClearedColumn {
         // For NULL the comparison is not true, so a NULL counts as cleared and is left alone.
         format!("({condition})")
     }
-}
-
-/// Escapes a string so that a regular expression matches it literally.
-fn escape_regex(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_ascii() && !c.is_ascii_alphanumeric() {
-            escaped.push('\\');
-        }
-        escaped.push(c);
-    }
-    escaped
 }
 
 #[cfg(test)]

@@ -125,8 +125,8 @@ struct StatementBuilder<'r> {
     parent_ctes: Vec<(ParentCteKey, String)>,
 }
 
-/// Identifies a CTE of parent rows by `(rule indexes, referenced columns)`.
-type ParentCteKey = (Vec<usize>, Vec<String>);
+/// Identifies a CTE of parent rows by `(rule indexes, referenced columns, needs_stored_keys)`.
+type ParentCteKey = (Vec<usize>, Vec<String>, bool);
 
 impl<'r> StatementBuilder<'r> {
     fn new(rules: &'r [ResolvedRule], layout: &'r ParameterLayout<'r>) -> Self {
@@ -234,7 +234,7 @@ impl<'r> StatementBuilder<'r> {
             row_conditions.push(format!("({})", nulls.join(" OR ")));
         }
         for (i, join) in rule.joins.iter().enumerate() {
-            let name = self.parent_cte(join);
+            let name = self.parent_cte(join, rule.embedded_key.is_some());
             from.push(format!("{name} AS p{i}"));
             match &position {
                 Some(position) => join_conditions.push(format!("p{i}.n {EQ} {position}")),
@@ -253,10 +253,11 @@ impl<'r> StatementBuilder<'r> {
     }
 
     /// Returns the name of the CTE that selects a join's parent rows, as batch positions and
-    /// referenced columns. Adds the CTE on first use.
-    fn parent_cte(&mut self, join: &TableJoin) -> String {
+    /// referenced columns. Adds the CTE on first use. An embedded key is compared as text, so it needs the
+    /// parent's spelling, which can differ from the request's.
+    fn parent_cte(&mut self, join: &TableJoin, needs_stored_keys: bool) -> String {
         let referenced = join.column_pairs.iter().map(|l| l.referenced.clone());
-        let cte_key: ParentCteKey = (join.rules.clone(), referenced.collect());
+        let cte_key: ParentCteKey = (join.rules.clone(), referenced.collect(), needs_stored_keys);
         if let Some((_, name)) = self
             .parent_ctes
             .iter()
@@ -271,7 +272,9 @@ impl<'r> StatementBuilder<'r> {
             };
             if let Some(select) = self.identifier_keys_sql(*index, rule, join) {
                 selects.push(select);
-                continue;
+                if !needs_stored_keys {
+                    continue;
+                }
             }
             // The recursion ends because rules with cyclic joins are rejected.
             let selection = self.select_rows(*index, rule);

@@ -94,13 +94,7 @@ pub fn prune_rules(mut rules: Vec<TableErasure>, tables: &RestoredTables) -> Vec
         rule.follow
             .retain(|column, _| has(column) && !lacks_parent_key);
         // Without a column of its scope, the replay runs a rule only if the values of `parentKey` are still unique.
-        let parent = rule
-            .follow
-            .values()
-            .find_map(|name| tables.get(&split_name(name)));
-        rule.key_scope.retain(|column| {
-            has(column) && parent.is_some_and(|parent| parent.columns.contains(column))
-        });
+        rule.key_scope.retain(has);
         // With one condition fewer, the rule would match other data subjects. Without any column to
         // clear, it would delete rows that must be kept.
         let mut conditions = rule.columns.keys().chain(rule.only.keys());
@@ -427,6 +421,18 @@ mod tests {
                 rules[2].json_path
             );
         }
+    }
+
+    #[test]
+    fn scope_stays_as_long_as_the_child_has_it() {
+        let rules: Vec<TableErasure> = serde_json::from_value(serde_json::json!([
+            {"table": "users", "where": {"name": "name"}},
+            {"table": "login", "follow": {"who": "users"}, "parentKey": "name", "keyScope": ["realm", "site"]},
+        ])).unwrap();
+        let tables = [("users", ["name", "site"]), ("login", ["who", "realm"])]
+            .map(|(name, columns)| (split_name(name), table(&columns)))
+            .into();
+        assert_eq!(prune_rules(rules, &tables)[1].key_scope, ["realm"]);
     }
 
     #[test]

@@ -230,7 +230,12 @@ async fn none_for_a_table_hides_no_personal_column_or_link_that_a_migration_adds
 async fn erasure_waits_while_an_unmapped_table_may_hold_user_names() {
     let schema = "CREATE TABLE users (id int PRIMARY KEY, handle varchar(9) UNIQUE); CREATE TABLE edit (who varchar(9));
         CREATE TABLE visit (user_id int, path text); CREATE TABLE country (name text)";
-    for fixture in SqlFixture::both(schema).await {
+    let scoped = schema.replace(" UNIQUE", ", site int, UNIQUE (site, handle)");
+    for fixture in SqlFixture::both(schema)
+        .await
+        .into_iter()
+        .chain([SqlFixture::postgresql(&scoped).await])
+    {
         assert_eq!(
             fixture
                 .findings("{erase: [{table: users, where: {id: userId}}], dataMap: []}")

@@ -116,3 +116,26 @@ async fn key_scope_spares_the_namesake_in_another_tenant() {
         assert_erases(&app, &rule("realm"), &["users", "login"]).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn key_pattern_finds_a_key_that_its_parent_stores_differently() {
+    let schema = "CREATE TABLE users (id int PRIMARY KEY, name varchar(9) UNIQUE); CREATE TABLE roster (id int PRIMARY KEY, jid varchar(40));
+        INSERT INTO users VALUES (1, 'jörg'); INSERT INTO roster VALUES (1, 'jörg@a.de'), (100, 'jorg@a.de')";
+    let rules = "{identifiers: [name], erase: [{table: users, where: {name: name}}, {table: roster, follow: {jid: users}, parentKey: name, keyPattern: '{key}@a.de'}]}";
+    let changes = [
+        (
+            "CREATE EXTENSION citext; ALTER TABLE users ALTER name TYPE citext",
+            "Jörg",
+        ),
+        ("ALTER TABLE users CONVERT TO CHARACTER SET latin1", "jörg"),
+    ];
+    for (app, (change, name)) in SqlFixture::both(schema).await.iter().zip(changes) {
+        app.execute(change).await;
+        erase_ok(
+            &*app.connector(&app.target(rules).0),
+            &[identifiers(&[("name", name)])],
+        )
+        .await;
+        assert_eq!(app.query_value("SELECT sum(id) FROM roster").await, "100");
+    }
+}

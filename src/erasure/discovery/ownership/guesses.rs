@@ -347,6 +347,33 @@ impl<'a> Ownership<'a> {
         .then(|| vec![route])
     }
 
+    /// Finds the owned rows that each refer to a row of their own in a table whose content names data subjects.
+    pub(super) fn find_sole_users(&self, table: &Table) -> Option<Vec<Route<'a>>> {
+        let (sample, incoming) = (
+            &self.evidence.sample,
+            self.evidence.links.incoming(table.oid),
+        );
+        let is_sole_use = |link: &Link<'_>| {
+            self.is_owned(link.child)
+                && link.is_reversible()
+                && link.filter.is_none()
+                && link.child.schema == table.schema
+                && sample.profile(link.child, link.column).is_distinct()
+        };
+        (incoming.iter().any(Link::is_declared)
+            && incoming.iter().all(is_sole_use)
+            && table
+                .columns
+                .iter()
+                .any(|c| c.is_free_text() && sample.profile(table, c).describes_subjects())
+            && !self
+                .links_from(table)
+                .any(|link| self.is_owned(link.parent))
+            && !table.holds_people()
+            && !SHARED_TABLES.contains(table.noun().as_str()))
+        .then(|| incoming.iter().map(Route::Parent).collect())
+    }
+
     /// Finds the owned rows that keep a part of themselves, such as an address or a file, in this table.
     pub(super) fn find_referrers(&self, table: &Table) -> Option<Vec<Route<'a>>> {
         let incoming = self.evidence.links.incoming(table.oid);
