@@ -2557,7 +2557,8 @@ spec:
                               keyPattern:
                                 description: >-
                                   Text around the parent's key in the only column of `follow`, as in
-                                  `gid://shop/User/{key}`. A final `/*` matches any path, or none.
+                                  `gid://shop/User/{key}`. A final `/*` matches any path or none, and must have the first `/`
+                                  after the key.
                                 maxLength: 200
                                 minLength: 5
                                 pattern: ^[^{}*[:cntrl:]]*[{]key[}]([^{}*[:cntrl:]]*|[^{}*/[:cntrl:]]*/[*])$
@@ -3676,7 +3677,8 @@ spec:
                               keyPattern:
                                 description: >-
                                   Text around the parent's key in the only column of `follow`, as in
-                                  `gid://shop/User/{key}`. A final `/*` matches any path, or none.
+                                  `gid://shop/User/{key}`. A final `/*` matches any path or none, and must have the first `/`
+                                  after the key.
                                 maxLength: 200
                                 minLength: 5
                                 pattern: ^[^{}*[:cntrl:]]*[{]key[}]([^{}*[:cntrl:]]*|[^{}*/[:cntrl:]]*/[*])$

@@ -216,6 +216,11 @@ impl DiscoverCommand {
         let database = self.database.locate().await?;
         let mut status = ExitCode::SUCCESS;
         for target in &targets {
+            let mut warnings = TerminalText::default();
+            for error in &target.errors {
+                warnings.push_line(format!("Warning: the workflow would be rejected: {error}"));
+            }
+            eprint!("{}", warnings.into_string());
             let dry_run = database.inspect(async |address| {
                 address
                     .dry_run(&target.resolved, Subject { identifiers })

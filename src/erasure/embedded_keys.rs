@@ -2,6 +2,7 @@
 
 use postgres_protocol::escape::escape_literal;
 
+use crate::schema::{Column, TypeClass};
 use domicile_api::rights_targets::TableErasure;
 
 /// NUL and unpaired surrogates. They are valid JSON, but one in anybody's row would make PostgreSQL fail the statement.
@@ -11,6 +12,14 @@ const UNREADABLE_ESCAPES: &str =
 pub const PLACEHOLDER: &str = "{key}";
 /// The only wildcard. With `{key}-*`, the rows of `ann-marie` would count as those of `ann`.
 pub const ANY_PATH: &str = "/*";
+
+/// Returns whether a pattern would take the rows of the key `ann/a` for those of `ann`.
+pub fn is_ambiguous(pattern: &str, key: &Column) -> bool {
+    key.class() == TypeClass::Text
+        && pattern
+            .strip_suffix(ANY_PATH)
+            .is_some_and(|rest| rest.ends_with(PLACEHOLDER))
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EmbeddedKey {

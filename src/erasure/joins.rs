@@ -273,12 +273,13 @@ fn check_parent_key(rule: &TableErasure, key: &ForeignKey<'_>) -> Result<(), Joi
     )))
 }
 
-/// Returns whether a rule's `parentKey` and `keyScope` include one of the parent's unique `keys`.
+/// Returns whether a rule's `parentKey` and `keyScope` are one of the parent's unique `keys`.
 #[must_use]
 pub fn is_unique_parent_key(rule: &TableErasure, keys: &[Vec<String>]) -> bool {
     let is_joined =
         |column| rule.parent_key.as_ref() == Some(column) || rule.key_scope.contains(column);
-    keys.iter().any(|key| key.iter().all(is_joined))
+    keys.iter()
+        .any(|key| key.len() == 1 + rule.key_scope.len() && key.iter().all(is_joined))
 }
 
 /// Rejects a `parentKey` whose value the rows of several data subjects could have. `unique_keys` takes the index of a rule, and a
@@ -299,7 +300,7 @@ pub fn check_unique_parent_keys<'k>(
             unique_keys(index, column).is_some_and(|keys| is_unique_parent_key(rule, keys))
         }) {
             return Err(JoinError::new(format!(
-                "{table} has no unique column {column}, so the rule could match rows of other data subjects: correct parentKey, list the other columns of its unique index in keyScope, or create such an index"
+                "{table} has no unique column {column}, so the rule could match rows of other data subjects: correct parentKey, list exactly the other columns of its unique index in keyScope, or create such an index"
             )));
         }
     }

@@ -89,7 +89,8 @@ pub struct TableErasure {
     #[x_kube(merge_strategy = ListMerge::Set)]
     pub key_scope: Vec<String>,
 
-    /// Text around the parent's key in the only column of `follow`, as in `gid://shop/User/{key}`. A final `/*` matches any path, or none.
+    /// Text around the parent's key in the only column of `follow`, as in `gid://shop/User/{key}`. A final `/*` matches any path or none, and must
+    /// have the first `/` after the key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(
         length(min = 5, max = 200),

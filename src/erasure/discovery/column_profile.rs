@@ -16,9 +16,9 @@ const MAX_CATEGORY_LENGTH: usize = 64;
 /// A shorter user name would match ordinary words.
 const MIN_MENTION_LENGTH: usize = 6;
 const MAX_FIELDS: usize = 8;
-const MAX_PATTERNS: usize = 8;
+const MAX_PATTERNS: usize = 32;
 const MAX_COMPOUND_LENGTH: usize = 160;
-const KEY_SEPARATORS: [char; 4] = ['@', ':', '/', '|'];
+pub const KEY_SEPARATORS: [char; 4] = ['@', ':', '/', '|'];
 const RECIPIENT_FIELDS: [&str; 4] = ["email", "to", "recipient", "target"];
 const MAX_SEARCHED_WORDS: usize = 2_000;
 
@@ -31,6 +31,16 @@ fn hash(value: &str) -> u64 {
 pub struct SubjectIndex(HashMap<u64, usize>);
 
 impl SubjectIndex {
+    /// Adds the addresses inside a JSON column, if no two accounts have the same one.
+    pub fn add_documents(&mut self, profile: &ColumnProfile) {
+        let addresses = BTreeMap::from_iter(profile.inner_addresses.iter().copied());
+        if profile.holds_json() && addresses.len() == profile.count {
+            for (hash, row) in addresses {
+                self.0.entry(hash).or_insert(row);
+            }
+        }
+    }
+
     pub fn add(&mut self, profile: &ColumnProfile) {
         self.0.extend(
             profile
@@ -60,8 +70,10 @@ pub struct ColumnProfile {
     mentions: Vec<(usize, usize)>,
     /// The top-level JSON fields that are named like a person.
     pub fields: BTreeMap<String, Self>,
-    /// The hashes of the data subjects' keys that are a part of a value, by their `keyPattern`.
-    pub patterns: BTreeMap<String, Vec<u64>>,
+    /// The hashes of the data subjects' keys that are a part of a value, and whether a path can follow, by the surrounding text.
+    patterns: BTreeMap<String, (Vec<u64>, bool)>,
+    /// The hash of each value's only address, with its row.
+    inner_addresses: Vec<(u64, usize)>,
 }
 
 impl ColumnProfile {
@@ -77,6 +89,7 @@ impl ColumnProfile {
         mentions: Vec::new(),
         fields: BTreeMap::new(),
         patterns: BTreeMap::new(),
+        inner_addresses: Vec::new(),
     };
 
     pub fn add(&mut self, value: &str, subjects: &SubjectIndex) {
@@ -95,6 +108,9 @@ impl ColumnProfile {
             addresses.push(address.to_owned());
         });
         self.addresses += usize::from(addresses == [value]);
+        if let [address] = &addresses[..] {
+            self.inner_addresses.push((hash(address), row));
+        }
         if value.starts_with('{')
             && let Ok(object) = serde_json::from_str(value)
         {
@@ -143,12 +159,22 @@ impl ColumnProfile {
                 && let Some((prefix, rest)) =
                     value.get(..start).zip(value.get(start + part.len()..))
             {
-                let (suffix, path) = rest
-                    .split_once('/')
-                    .map_or((rest, ""), |(suffix, _)| (suffix, ANY_PATH));
-                let pattern = format!("{prefix}{PLACEHOLDER}{suffix}{path}");
-                if self.patterns.len() < MAX_PATTERNS || self.patterns.contains_key(&pattern) {
-                    self.patterns.entry(pattern).or_default().push(hash(part));
+                let suffix = rest.split('/').next().unwrap_or(rest);
+                let pattern = format!("{prefix}{PLACEHOLDER}{suffix}");
+                // The pattern appears in the draft.
+                let mut is_personal = pattern.split(KEY_SEPARATORS).any(|word| {
+                    word.len() >= MIN_MENTION_LENGTH && subjects.0.contains_key(&hash(word))
+                });
+                extract(&pattern, &[TokenKind::Email], |_, _| is_personal = true);
+                if self.patterns.len() == MAX_PATTERNS {
+                    self.patterns.retain(|_, (hashes, _)| hashes.len() > 1);
+                }
+                if !is_personal
+                    && (self.patterns.len() < MAX_PATTERNS || self.patterns.contains_key(&pattern))
+                {
+                    let (hashes, has_path) = self.patterns.entry(pattern).or_default();
+                    hashes.push(hash(part));
+                    *has_path |= suffix != rest;
                 }
             }
             start += part.len() + 1;
@@ -188,6 +214,16 @@ impl ColumnProfile {
             .iter()
             .copied()
             .filter(move |hash| *hash != empty)
+    }
+
+    /// Returns each `keyPattern`, with the hashes of the data subjects' keys in it.
+    pub fn patterns(&self) -> impl Iterator<Item = (String, &[u64])> {
+        self.patterns.iter().map(|(text, (hashes, has_path))| {
+            (
+                format!("{text}{}", if *has_path { ANY_PATH } else { "" }),
+                &hashes[..],
+            )
+        })
     }
 
     pub fn categories(&self) -> impl Iterator<Item = &String> {

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::column_profile::MIN_VALUES;
+use super::column_profile::{KEY_SEPARATORS, MIN_VALUES};
 use super::sample::Sample;
-use crate::embedded_keys::{ANY_PATH, PLACEHOLDER};
+use crate::embedded_keys::{PLACEHOLDER, is_ambiguous};
+use crate::polymorphic_columns::normalize_name;
 use crate::schema::links::{Link, LinkSource};
 use crate::schema::{Column, MAX_KEY_COLUMNS, Schema, Table, TypeClass, is_valid_name};
-use crate::secret_names::split_words;
 
 pub struct CompoundKeys<'a, 's> {
     subject: &'a Table,
@@ -30,12 +30,8 @@ impl<'a, 's> CompoundKeys<'a, 's> {
     }
 
     /// Finds a key of the data subjects in values such as `name@host` or `User:12`.
-    pub fn find_pattern(&self, child: &'a Table, column: &'a Column) -> Option<Link<'a>> {
+    pub fn find_patterns(&self, child: &'a Table, column: &'a Column) -> Vec<Link<'a>> {
         let (subject, profile) = (self.subject, self.sample.profile(child, column));
-        let (pattern, hashes) = profile
-            .patterns
-            .iter()
-            .max_by_key(|(_, hashes)| hashes.len())?;
         // At a mail provider, the same name can be another person's.
         if column.is_email()
             || profile.count_subject_keys() > 0
@@ -43,38 +39,44 @@ impl<'a, 's> CompoundKeys<'a, 's> {
             || child.schema != subject.schema
             || !matches!(column.type_name.as_str(), "text" | "varchar")
         {
-            return None;
+            return Vec::new();
         }
-        let label = split_words(pattern.split_once(PLACEHOLDER)?.0).pop();
-        let names_subject =
-            label.is_some_and(|label| label.trim_end_matches('s') == subject.noun());
-        let pattern = profile
-            .patterns
-            .get_key_value(&format!("{pattern}{ANY_PATH}"))
-            .map_or(pattern, |(wider, _)| wider);
-        subject
-            .columns
-            .iter()
-            .filter(|key| key.unique && !key.is_secret())
-            .find_map(|key| {
-                let known = self.sample.profile(subject, key);
-                let values = BTreeSet::from_iter(known.hashes());
-                let matches = hashes.iter().filter(|hash| values.contains(hash));
-                let is_proven = BTreeSet::from_iter(matches.clone()).len() >= MIN_VALUES
-                    && (!known.is_numeric() || names_subject && subject.id_column() == Some(key));
-                is_proven.then(|| Link {
-                    key: Some(key),
-                    pattern: Some(pattern.clone()),
-                    // A labeled key can be one type among many.
-                    tested: if names_subject {
-                        hashes.len()
+        let links = profile.patterns().filter_map(|(pattern, hashes)| {
+            let label = pattern
+                .split_once(PLACEHOLDER)?
+                .0
+                .rsplit(KEY_SEPARATORS)
+                .find(|part| !part.is_empty())
+                .unwrap_or_default();
+            let names_subject = [
+                subject.name_words().concat(),
+                normalize_name(&subject.bare_name),
+            ]
+            .contains(&normalize_name(label));
+            subject
+                .columns
+                .iter()
+                .filter(|key| key.unique && !key.is_secret() && !is_ambiguous(&pattern, key))
+                .find_map(|key| {
+                    let known = self.sample.profile(subject, key);
+                    let values = BTreeSet::from_iter(known.hashes());
+                    let matches =
+                        Vec::from_iter(hashes.iter().filter(|hash| values.contains(hash)));
+                    let is_proven = if known.is_numeric() {
+                        names_subject && subject.id_column() == Some(key)
                     } else {
-                        profile.count
-                    },
-                    matched: matches.count(),
-                    ..Link::new(child, column, subject, LinkSource::Values)
+                        names_subject || matches.len() * 2 > profile.count
+                    };
+                    (is_proven && BTreeSet::from_iter(&matches).len() >= MIN_VALUES).then(|| Link {
+                        key: Some(key),
+                        pattern: Some(pattern.clone()),
+                        tested: profile.count,
+                        matched: matches.len(),
+                        ..Link::new(child, column, subject, LinkSource::Values)
+                    })
                 })
-            })
+        });
+        links.collect()
     }
 
     /// Finds the parent of `(tenant_id, order_id)` or `(realm, username)`. Sampled values must still confirm it.

@@ -14,8 +14,9 @@ use domicile_api::rights_targets::DataMapEntry;
 /// Keeps the review short. The other tables keep their guess, or are proposed as `Possible`.
 const TABLES_PER_QUESTION: usize = 10;
 /// The beginnings of the roles of people who only handle a row.
-const HANDLING_ROLES: [&str; 10] = [
-    "updat", "modif", "chang", "last", "edit", "delet", "assign", "approv", "lock", "default",
+const HANDLING_ROLES: [&str; 11] = [
+    "updat", "modif", "chang", "last", "edit", "delet", "assign", "approv", "lock", "check",
+    "default",
 ];
 
 /// The column that leads to the owner of each table's rows, if they have one, by the table's OID.
@@ -73,12 +74,12 @@ fn link_to_subject<'a>(
 /// Why a table's owner is in doubt, the most urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum QuestionReason {
-    /// Only its creator has changed each sampled row.
-    SoleEditor,
     /// It refers to an account in a role that need not be the owner's, or cannot outlive an owned row.
     Role,
     /// The guess is one of several people.
     SeveralPeople,
+    /// Only its creator has changed each sampled row.
+    SoleEditor,
     /// It records who created and who changed a row, or is named like a group.
     MaybeShared,
     /// It refers to owned rows, of which it need not be a part.

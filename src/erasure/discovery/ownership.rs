@@ -129,6 +129,7 @@ impl<'a> Ownership<'a> {
             && (self.links_from(table).any(is_second)
                 || has_rival
                 || own.filter.is_some()
+                || own.pattern.is_some() && own.matched < own.tested
                 || !own.names_owner() && self.find_address(own.child).is_some()
                 || self.is_contested(own.parent))
     }

@@ -122,6 +122,8 @@ impl<'a> Sampler<'a> {
                         || column.is_profile() && profile.is_distinct())
                 {
                     subjects.add(&profile);
+                } else if table.oid == subject.table.oid {
+                    subjects.add_documents(&profile);
                 }
                 sample
                     .0

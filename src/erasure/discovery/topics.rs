@@ -50,7 +50,7 @@ impl Topic {
                 "Does the type in `only` stand for the followed table? Without a sample, its spelling is a guess."
             }
             Self::JsonFields => {
-                "Do these JSON fields name the owner of their row? Each rule needs an index, which --check suggests."
+                "Do these JSON fields name the owner of their row? Each rule needs an index, which the workers' coverage scan suggests."
             }
             Self::JointRows => {
                 "Several data subjects can refer to one of these rows, for example as its authors. Should it be anonymized with the last one?"

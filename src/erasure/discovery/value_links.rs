@@ -94,7 +94,7 @@ pub fn list_candidates<'a>(
             if !known.iter().all(is_open) {
                 continue;
             }
-            candidates.extend(compound.find_pattern(child, column));
+            candidates.extend(compound.find_patterns(child, column));
             candidates.extend(compound.find_scoped(child, column));
             if !is_distinctive(child, column) {
                 continue;
@@ -204,10 +204,15 @@ fn resolve_types<'a>(
     resolved.collect()
 }
 
-/// Keeps one tested guess for each column, and all other links.
+/// Keeps the patterns or one tested guess of each column, and all other links.
 pub fn select<'a>(candidates: &[Link<'a>]) -> Links<'a> {
     let mut links = Vec::new();
     for group in candidates.chunk_by(|a, b| a.child.oid == b.child.oid && a.column == b.column) {
+        let has_pattern = |link: &&Link<'_>| link.pattern.is_some();
+        if group.iter().any(|link| has_pattern(&link)) {
+            links.extend(group.iter().filter(has_pattern).cloned());
+            continue;
+        }
         let (guesses, others): (Vec<_>, Vec<_>) = group
             .iter()
             .partition(|link| matches!(link.source, LinkSource::Name | LinkSource::Values));

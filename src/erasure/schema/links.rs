@@ -78,7 +78,7 @@ impl<'a> Link<'a> {
     }
 
     pub fn is_confirmed(&self) -> bool {
-        self.is_declared() || self.matched * 2 > self.tested
+        self.is_declared() || self.pattern.is_some() || self.matched * 2 > self.tested
     }
 
     /// Returns whether the column is named after its parent or extends it one-to-one, as opposed to naming a role.
@@ -119,6 +119,7 @@ impl<'a> Link<'a> {
         (self.child.oid, self.parent.oid) == (other.child.oid, other.parent.oid)
             && self.columns == other.columns
             && self.filter == other.filter
+            && self.pattern == other.pattern
     }
 
     /// Returns whether a child row cannot outlive its parent.

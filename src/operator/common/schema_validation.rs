@@ -126,7 +126,7 @@ impl<'s> StructureCheck<'s> {
                     self.report(
                         path,
                         format!(
-                            "has invalid characters or an invalid format: it must match {pattern}"
+                            "has invalid characters or an invalid format: it must match {pattern}{}", schema["description"].as_str().map(|text| format!(". {}", text.replace('\n', " "))).unwrap_or_default()
                         ),
                     );
                 }

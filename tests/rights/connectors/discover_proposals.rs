@@ -21,7 +21,8 @@ const WIKI: &str = "
     CREATE TABLE jobs (id int PRIMARY KEY, payload text);
     INSERT INTO jobs SELECT id, concat('{\"quoted\": {\"userId\": 1}, \"userId\": ', id, '}') FROM users;
     CREATE TABLE blobs (id int PRIMARY KEY, path text); INSERT INTO blobs SELECT id, concat('users/', id, '/', handle) FROM users;
-    CREATE TABLE hits (id int PRIMARY KEY, path text); INSERT INTO hits SELECT id, concat('topics/', id) FROM users;
+    CREATE TABLE hits (id int PRIMARY KEY, path text); INSERT INTO hits SELECT id, concat('AdminUser/', id) FROM users;
+    INSERT INTO blobs SELECT 100 + id, concat('old:User:', id) FROM users; INSERT INTO hits SELECT 100 + id, concat('w7@example.com:user:', id) FROM users;
     CREATE TABLE carts (site int, id int, user_id int NOT NULL, PRIMARY KEY (site, id)); INSERT INTO carts SELECT id, 1, id FROM users;
     CREATE TABLE cart_lines (id int PRIMARY KEY, site int, cart_id int NOT NULL); INSERT INTO cart_lines SELECT id, id, 1 FROM users;
     INSERT INTO flags VALUES (1, 1, 'Wiki::User', 'own'), (2, 1, 'Topic', 'other');
@@ -70,8 +71,8 @@ async fn sample_reveals_links_types_and_mentions() {
             ("body", "comments", 19),
             ("id", "flags", 1),
             ("id", "jobs", 19),
-            ("id", "blobs", 19),
-            ("path", "hits", 20),
+            ("id", "blobs", 38),
+            ("path", "hits", 40),
             ("id", "cart_lines", 19),
             ("user_id", "legacy", 20),
         ] {

@@ -91,6 +91,8 @@ async fn key_pattern_matches_the_whole_key_and_its_surroundings_exactly() {
         {table: cache, follow: {name: users}, keyPattern: 'ü?:{key}'}";
     for app in SqlFixture::both(schema).await {
         assert_erases(&app, rules, &["roster", "job", "cache"]).await;
+        let findings = app.findings("erase: [{table: users, where: {id: userId}}, {table: roster, follow: {jid: users}, parentKey: name, keyPattern: '{key}/*'}]").await;
+        assert!(findings.contains("can contain a slash"), "{findings}");
     }
 }
 
@@ -106,7 +108,7 @@ async fn key_scope_spares_the_namesake_in_another_tenant() {
         let findings = app
             .findings(&format!(
                 "erase: [{{table: users, where: {{id: userId}}}}, {}]",
-                rule("id")
+                rule("realm, id")
             ))
             .await;
         assert!(

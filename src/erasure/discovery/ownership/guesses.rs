@@ -181,7 +181,7 @@ impl<'a> Ownership<'a> {
     pub(super) fn with_other_types(&self, link: &'a Link<'a>) -> Vec<Route<'a>> {
         let is_route = |other: &&Link<'_>| {
             other.is_same(link)
-                || other.filter.is_some()
+                || (other.filter.is_some() || other.pattern.is_some())
                     && other.column == link.column
                     && self.is_owned(other.parent)
                     && other.is_joinable()
