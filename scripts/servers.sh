@@ -53,7 +53,7 @@ fetch_real_schemas() {
   local app version
   version=$(cksum <scripts/dump-schema | cut -d ' ' -f 1)
   for app in roundcube mediawiki oscar redmine synapse keycloak pretalx zabbix requesttracker ttrss camunda davical gitea airflow \
-    mattermost ejabberd wagtail superset mailman directus kratos litellm keystone; do
+    mattermost ejabberd wagtail superset mailman directus kratos litellm keystone ckan n8n openqa; do
     fetch_cached "DOMICILE_TEST_SCHEMA_${app^^}" "schema-$app-$version" scripts/dump-schema "$app"
   done
 }

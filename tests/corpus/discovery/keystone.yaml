@@ -1,6 +1,6 @@
 # OpenStack Keystone 26.0. Model-labelled; see README.md.
 name: keystone
-heldOut: true
+heldOut: false
 tables: 49
 subject: user
 owned:

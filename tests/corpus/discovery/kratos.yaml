@@ -1,6 +1,6 @@
 # Ory Kratos 1.3. Model-labelled; see README.md.
 name: kratos
-heldOut: true
+heldOut: false
 tables: 25
 subject: identities
 # Login and registration flows keep what was entered in their forms, so they belong to the person who received the code.

@@ -1,6 +1,6 @@
 # LiteLLM proxy (migrations 0.2.18). Model-labelled; see README.md.
 name: litellm
-heldOut: true
+heldOut: false
 tables: 29
 subject: LiteLLM_UserTable
 # End users are the callers' customers, and have no accounts. The totals of teams and tags have no owner.
