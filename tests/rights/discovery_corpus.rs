@@ -13,7 +13,7 @@ use crate::connectors::sql_fixture::{SqlFixture, to_settings};
 use crate::connectors::suite::{ExportItem, export_ok, identifiers};
 use crate::verification::deployment::Deployment;
 
-const ANSWER_KEYS: [&str; 23] = [
+const ANSWER_KEYS: [&str; 26] = [
     include_str!("../corpus/discovery/roundcube.yaml"),
     include_str!("../corpus/discovery/mediawiki.yaml"),
     include_str!("../corpus/discovery/oscar.yaml"),
@@ -37,17 +37,17 @@ const ANSWER_KEYS: [&str; 23] = [
     include_str!("../corpus/discovery/keystone.yaml"),
     include_str!("../corpus/discovery/kratos.yaml"),
     include_str!("../corpus/discovery/litellm.yaml"),
+    include_str!("../corpus/discovery/openqa.yaml"),
+    include_str!("../corpus/discovery/n8n.yaml"),
+    include_str!("../corpus/discovery/ckan.yaml"),
 ];
 const SUBJECT: i32 = 7;
 const MIN_ERASED: f64 = 0.96;
 /// The schemas that miss that goal, with the share that they must not fall below. The benchmark fails on them.
-const KNOWN_SHORTFALLS: [(&str, f64); 7] = [
-    ("ejabberd", 0.79),
-    ("litellm", 0.84),
+const KNOWN_SHORTFALLS: [(&str, f64); 4] = [
+    ("n8n", 0.86),
+    ("litellm", 0.89),
     ("mailman", 0.89),
-    ("keycloak", 0.91),
-    ("superset", 0.93),
-    ("kratos", 0.93),
     ("mediawiki", 0.95),
 ];
 const MAX_EDITS_PER_100_TABLES: f64 = 10.0;
@@ -349,7 +349,7 @@ pub fn assert_acceptable(results: &[BenchResult], shortfalls: &[(&str, f64)]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "make soak: installs 23 applications"]
+#[ignore = "make soak: installs 26 applications"]
 async fn erasure_on_real_schemas_survives_a_search_of_the_whole_database() {
     let results = evaluate().await;
     print!("{}", format_table(&results));
