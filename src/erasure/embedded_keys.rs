@@ -2,8 +2,8 @@
 
 use postgres_protocol::escape::escape_literal;
 
-use crate::schema::{Column, TypeClass};
 use domicile_api::rights_targets::TableErasure;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// NUL and unpaired surrogates. They are valid JSON, but one in anybody's row would make PostgreSQL fail the statement.
 const UNREADABLE_ESCAPES: &str =
@@ -14,11 +14,29 @@ pub const PLACEHOLDER: &str = "{key}";
 pub const ANY_PATH: &str = "/*";
 
 /// Returns whether a pattern would take the rows of the key `ann/a` for those of `ann`.
-pub fn is_ambiguous(pattern: &str, key: &Column) -> bool {
-    key.class() == TypeClass::Text
-        && pattern
-            .strip_suffix(ANY_PATH)
-            .is_some_and(|rest| rest.ends_with(PLACEHOLDER))
+pub fn needs_key_without_slash(pattern: &str) -> bool {
+    pattern
+        .strip_suffix(ANY_PATH)
+        .is_some_and(|rest| rest.ends_with(PLACEHOLDER))
+}
+
+pub fn check_pattern(rule: &TableErasure, key_may_be_text: bool) -> Result<(), TargetError> {
+    if key_may_be_text
+        && rule
+            .key_pattern
+            .as_deref()
+            .is_some_and(needs_key_without_slash)
+    {
+        return Err(TargetError::new(
+            FailureReason::Refused,
+            format!(
+                "a text key can contain a slash, so the keyPattern for {} could match rows of other data subjects: \
+                 set parentKey to a column of a numeric or UUID type, or replace /* with the exact text after the key",
+                rule.table
+            ),
+        ));
+    }
+    Ok(())
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

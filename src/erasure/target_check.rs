@@ -6,7 +6,7 @@ use std::time::Instant;
 use crate::connector::Connector;
 use crate::content_scan::find_sign_up_columns;
 use crate::coverage::merge_omissions;
-use crate::embedded_keys::is_ambiguous;
+
 use crate::guards::TargetVersion;
 use crate::reach::{BoundRules, Reach};
 use crate::rule_graph::TableRule;
@@ -147,13 +147,7 @@ fn check_schema(
     let bound = context.bind(schema, rules);
     let reach = Reach::new(schema, &bound);
     findings.extend(check_join_types(&reach));
-    findings.extend(
-        reach
-            .graph
-            .rules
-            .iter()
-            .find_map(|listed| check_key_pattern(&reach, listed.rule)),
-    );
+
     if let Err(detail) = find_sign_up_columns(&reach, context.target) {
         findings.push(Finding {
             suspected: true,
@@ -214,20 +208,6 @@ fn check_join_types(reach: &Reach<'_>) -> Option<Finding> {
         .iter()
         .filter(|listed| !schema.is_mysql && !listed.rule.has_embedded_key())
         .find_map(check)
-}
-
-fn check_key_pattern(reach: &Reach<'_>, rule: &TableErasure) -> Option<Finding> {
-    let (pattern, parent) = (
-        rule.key_pattern.as_ref()?,
-        reach.schema.find_table(rule.follow.values().next()?)?,
-    );
-    let key = parent.column(reach.graph.parent_key(rule, parent.oid)?.first()?)?;
-    let detail = format!(
-        "{}.{} is text and can contain a slash, so the keyPattern for {} could match rows of other data subjects: \
-         replace /* with the exact text after the key",
-        parent.name, key.name, rule.table
-    );
-    is_ambiguous(pattern, key).then(|| Finding::new(Severity::Blocking, detail))
 }
 
 fn summarize_excess(findings: &mut Vec<Finding>) {

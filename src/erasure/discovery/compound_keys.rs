@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::column_profile::{KEY_SEPARATORS, MIN_VALUES};
 use super::sample::Sample;
-use crate::embedded_keys::{PLACEHOLDER, is_ambiguous};
+use crate::embedded_keys::{PLACEHOLDER, needs_key_without_slash};
 use crate::polymorphic_columns::normalize_name;
 use crate::schema::links::{Link, LinkSource};
 use crate::schema::{Column, MAX_KEY_COLUMNS, Schema, Table, TypeClass, is_valid_name};
@@ -56,7 +56,11 @@ impl<'a, 's> CompoundKeys<'a, 's> {
             subject
                 .columns
                 .iter()
-                .filter(|key| key.unique && !key.is_secret() && !is_ambiguous(&pattern, key))
+                .filter(|key| {
+                    key.unique
+                        && !key.is_secret()
+                        && (key.class() != TypeClass::Text || !needs_key_without_slash(&pattern))
+                })
                 .find_map(|key| {
                     let known = self.sample.profile(subject, key);
                     let values = BTreeSet::from_iter(known.hashes());

@@ -12,7 +12,7 @@ use super::cleared_column::ClearedColumn;
 use super::columns::{ColumnMatcher, ColumnType, OnlyFilter};
 use super::{quote_identifier, quote_table_name};
 use crate::cascade_export::CascadeRule;
-use crate::embedded_keys::EmbeddedKey;
+use crate::embedded_keys::{EmbeddedKey, check_pattern};
 use crate::enums::check_enum_label;
 use crate::joins::{self, Exclusions, Join, RuleJoins};
 use crate::rule_graph::{RuleGraph, TableRule};
@@ -203,6 +203,7 @@ fn check_join_types(
                 require_column(&rule.name, table, column)?,
                 require_column(&rule.name, joined, referenced)?,
             );
+            check_pattern(spec, b.kind.is_text() || b.kind == ColumnType::Bytes)?;
             let same_type = match (&a.kind, &b.kind) {
                 (_, key) if spec.has_embedded_key() => {
                     !matches!(key, ColumnType::UuidBytes | ColumnType::Other)

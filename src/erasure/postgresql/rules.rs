@@ -14,7 +14,7 @@ use super::column_types::MatchableType;
 use super::comparison::ColumnComparison;
 use super::statements::quote_ident;
 use super::table_joins::{ColumnPair, ReferencingTable, TableJoin, build_graph};
-use crate::embedded_keys::EmbeddedKey;
+use crate::embedded_keys::{EmbeddedKey, check_pattern};
 use crate::enums::check_enum_label;
 use crate::joins::{self, Join, RuleJoins};
 use crate::rule_graph::RuleGraph;
@@ -224,6 +224,9 @@ fn add_joins(
                 .zip(joined)
                 .map(|((name, _), parent)| readable_column(name, parent, &pair.referenced))
                 .transpose()?;
+            let key_type = parent
+                .and_then(|key| MatchableType::from_type_name(&key.type_schema, &key.type_name));
+            check_pattern(spec, key_type.is_none_or(|key_type| key_type.is_text()))?;
             if spec.key_pattern.is_none()
                 && parent.is_some_and(|key| {
                     column.collation.is_some() && column.collation != key.collation

@@ -1,7 +1,7 @@
 //! Tests `parentKey`, `keyScope`, `keyPattern` and `jsonPath` on PostgreSQL and MariaDB.
 
 use super::sql_fixture::SqlFixture;
-use super::suite::{assert_absent, erase_ok, identifiers};
+use super::suite::{assert_absent, erase, erase_ok, identifiers};
 
 /// Erases user 1, and asserts that each table keeps exactly its rows with an ID of 100 or more, of which it has one.
 async fn assert_erases(app: &SqlFixture, rules: &str, tables: &[&str]) {
@@ -91,8 +91,11 @@ async fn key_pattern_matches_the_whole_key_and_its_surroundings_exactly() {
         {table: cache, follow: {name: users}, keyPattern: 'ü?:{key}'}";
     for app in SqlFixture::both(schema).await {
         assert_erases(&app, rules, &["roster", "job", "cache"]).await;
-        let findings = app.findings("erase: [{table: users, where: {id: userId}}, {table: roster, follow: {jid: users}, parentKey: name, keyPattern: '{key}/*'}]").await;
-        assert!(findings.contains("can contain a slash"), "{findings}");
+        let (target, _) = app.target("erase: [{table: users, where: {id: userId}}, {table: roster, follow: {jid: users}, parentKey: name, keyPattern: '{key}/*'}]");
+        let error = erase(&*app.connector(&target), &[identifiers(&[("userId", "1")])])
+            .await
+            .unwrap_err();
+        assert!(error.detail.contains("can contain a slash"), "{error:?}");
     }
 }
 
