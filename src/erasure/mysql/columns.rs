@@ -264,7 +264,13 @@ impl ColumnMatcher {
     pub fn condition(&self, column: &str, values: &[String]) -> (String, Vec<Value>) {
         let text = format!("CONVERT({column} USING utf8mb4)");
         let (expression, placeholder) = match self.mode {
-            _ if self.is_indexable() => (column.to_owned(), self.kind.placeholder()),
+            // MySQL rejects a parameter that the column's character set cannot hold, such as a decomposed umlaut.
+            _ if self.is_indexable() => (
+                column.to_owned(),
+                self.kind
+                    .placeholder()
+                    .replace("CONVERT(?", "CONVERT(CONVERT(? USING utf8mb4)"),
+            ),
             ComparisonMode::Code => (
                 format!("LOWER(REPLACE(REPLACE({text}, ' ', ''), '-', ''))"),
                 "?".into(),
@@ -482,7 +488,8 @@ mod tests {
     fn condition_uses_placeholders_of_column_type() {
         let (sql, parameters) =
             matcher(text_type(), ComparisonMode::Text).condition("t0.`c`", &["a".into()]);
-        let expected = "t0.`c` IN (CONVERT(? USING latin1) COLLATE latin1_swedish_ci)";
+        let expected =
+            "t0.`c` IN (CONVERT(CONVERT(? USING utf8mb4) USING latin1) COLLATE latin1_swedish_ci)";
         assert_eq!(sql, expected);
         assert_eq!(parameters, [Value::Bytes(b"a".to_vec())]);
         let number = matcher(
