@@ -27,6 +27,7 @@ pub struct Schema {
     pub(crate) is_mysql: bool,
     /// The statement that makes all tables visible, if the login may not see some.
     pub(crate) missing_grant: Option<String>,
+    pub(crate) hides_triggers: bool,
 }
 
 impl Schema {

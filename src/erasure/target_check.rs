@@ -147,6 +147,10 @@ fn check_schema(
     let bound = context.bind(schema, rules);
     let reach = Reach::new(schema, &bound);
     findings.extend(check_join_types(&reach));
+    if schema.hides_triggers {
+        findings.push(Finding::new(Severity::Advice, "the database user cannot see triggers, which may copy erased rows to other tables: \
+             grant it TRIGGER on the database, or run discover --check as a user who has that privilege"));
+    }
 
     if let Err(detail) = find_sign_up_columns(&reach, context.target) {
         findings.push(Finding {

@@ -87,6 +87,29 @@ impl MySqlConnector {
         Ok(hidden.map(|database| format!("GRANT REFERENCES ON {}.*", quote_identifier(&database))))
     }
 
+    /// Returns whether a trigger can be invisible to the user. MariaDB hides only its body.
+    pub(super) async fn hides_triggers(
+        &self,
+        connection: &mut MySqlConnection,
+    ) -> Result<bool, ConnectorError> {
+        let version = connection
+            .catalog_rows("SELECT VERSION()", Vec::new())
+            .await?;
+        let grants = connection.catalog_rows("SHOW GRANTS", Vec::new()).await?;
+        let is_granted = |database: String| {
+            grants
+                .iter()
+                .any(|row| grants_any(&text_at(row, 0), &database, &["TRIGGER"]))
+        };
+        Ok(!version
+            .iter()
+            .any(|row| text_at(row, 0).contains("MariaDB"))
+            && !self
+                .databases(&connection.database)
+                .into_iter()
+                .all(is_granted))
+    }
+
     /// Extends the rules and the catalog with the tables that a deletion would reach by `ON DELETE
     /// CASCADE`. `rules` and `catalog` must be freshly resolved. The tables that `extra_tables`
     /// returns are added to the catalog only.
@@ -204,6 +227,14 @@ async fn can_execute(connection: &mut MySqlConnection, sql: &str) -> Result<bool
 /// Returns whether a line of `SHOW GRANTS` makes the foreign keys of all tables of a database
 /// visible. MariaDB hides a key's delete rule from a user who has only SELECT.
 fn grant_shows_all_keys(grant: &str, database: &str) -> bool {
+    grants_any(
+        grant,
+        database,
+        &["REFERENCES", "INSERT", "UPDATE", "DELETE"],
+    )
+}
+
+fn grants_any(grant: &str, database: &str, sufficient: &[&str]) -> bool {
     let Some((privileges, object)) = grant
         .strip_prefix("GRANT ")
         .and_then(|g| g.split_once(" ON "))
@@ -214,11 +245,11 @@ fn grant_shows_all_keys(grant: &str, database: &str) -> bool {
     let object = object.replace('\\', "");
     let covers = object.starts_with("*.* ")
         || object.starts_with(&format!("{}.* ", quote_identifier(database)));
-    let sufficient = ["ALL PRIVILEGES", "REFERENCES", "INSERT", "UPDATE", "DELETE"];
+
     covers
         && privileges
             .split(", ")
-            .any(|privilege| sufficient.contains(&privilege))
+            .any(|privilege| privilege == "ALL PRIVILEGES" || sufficient.contains(&privilege))
 }
 
 #[cfg(test)]

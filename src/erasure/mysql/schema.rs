@@ -89,6 +89,7 @@ impl MySqlConnector {
             missing_grant: self.missing_catalog_grant(connection).await?,
             default_schema,
             is_mysql: true,
+            hides_triggers: self.hides_triggers(connection).await?,
         })
     }
 }

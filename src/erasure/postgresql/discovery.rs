@@ -93,6 +93,7 @@ impl PostgreSqlConnector {
             default_schema: DEFAULT_SCHEMA.to_owned(),
             is_mysql: false,
             missing_grant: None,
+            hides_triggers: false,
         };
         schema.sort_tables();
         Ok(schema)

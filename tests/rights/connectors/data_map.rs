@@ -101,12 +101,32 @@ async fn reports_the_table_that_a_mysql_trigger_fills() {
         SqlFixture::mariadb(schema).await,
         "erase: [{table: users, where: {id: userId}}]",
     );
-    assert_eq!(
-        fixture.findings(rules).await,
-        "tables filled by trigger keep of users"
-    );
+    let context = TargetContext {
+        target: &fixture.target(rules).0,
+        resolution: None,
+        all_targets: &[],
+    };
+    let is_blind = async || {
+        fixture
+            .check(context)
+            .await
+            .iter()
+            .any(|finding| finding.detail.contains("cannot see triggers"))
+    };
+    let is_mariadb = fixture
+        .query_value("SELECT VERSION()")
+        .await
+        .contains("MariaDB");
+    assert_eq!(is_blind().await, !is_mariadb);
+    if is_mariadb {
+        assert_eq!(
+            fixture.findings(rules).await,
+            "tables filled by trigger keep of users"
+        );
+    }
     fixture.execute("GRANT TRIGGER ON shop.* TO worker").await;
     assert_eq!(fixture.findings(rules).await, "Old Rows");
+    assert!(!is_blind().await);
 }
 
 #[tokio::test]
