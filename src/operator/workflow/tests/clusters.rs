@@ -138,6 +138,20 @@ fn resolution_and_manual_targets_of_one_cluster_apply_in_all() {
 }
 
 #[test]
+fn content_scan_of_one_cluster_is_reported_as_a_difference() {
+    let mut world = World::settled();
+    world.edit(&[WEST], |spec| {
+        spec.targets[0].postgresql.as_mut().unwrap().content_scan = Some(Default::default());
+    });
+    assert_condition(
+        &world.clusters[EAST],
+        CLUSTERS_AGREE,
+        reasons::CLUSTERS_DIFFER,
+        "spec.targets[accounts].contentScan",
+    );
+}
+
+#[test]
 fn cluster_without_a_permitted_gateway_region_runs_only_workers() {
     let mut world = World::new();
     world.clusters[CENTRAL].observed.policy = Some(policy(&["us-west"], &REGIONS));
