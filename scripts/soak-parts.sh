@@ -22,7 +22,7 @@ part instance-failover 3 'instance::*'
 part postgres-versions 1 check::postgres_16 check::postgres_18
 part connectors-java 2 'rights::connectors::kafka*' 'rights::connectors::opensearch*'
 part connectors-schemas 2 'rights::connectors::data_map::*' 'rights::connectors::random_schemas::*' 'rights::discovery_corpus::*'
-part connectors-other 3 'rights::connectors::*'
+part connectors-other 3 'rights::connectors::*' check::mysql_server_schemas
 part rights-desk 2 'rights::desk::*'
 part rights-load 1 'rights::ledger::scale::*' 'drill::*'
 part rights-migration 1 'rights::ledger::migration_under_load::large_*'
@@ -50,6 +50,10 @@ soak_property_tests() {
 }
 soak_postgres_16() { postgres_suites 16; }
 soak_postgres_18() { postgres_suites 18; }
+# In `make test`, these tests use MariaDB.
+soak_mysql_server_schemas() {
+  DOMICILE_TEST_REPLACE_MARIADB=1 component_test rights verification connectors::{data_map,discover_proposals,undeclared_joins}
+}
 soak_advisories() { check_dependencies advisories; }
 soak_upgrade_under_load() { scripts/upgrade-test; }
 soak_release_install() { scripts/release-test install; }
@@ -63,8 +67,8 @@ soak_routed_clusters() {
 # postgres_suites MAJOR: runs the tests of `make test` that depend on the version of PostgreSQL.
 postgres_suites() {
   local status=0 DOMICILE_TEST_POSTGRES='' excluded=()
-  # These two tests need ICU collations, which conda-forge's PostgreSQL 16 lacks.
-  (($1 > 16)) || excluded=(--skip any_case_comparison_ignores_case --skip rejects_index_with_outdated_collation_version)
+  # These tests need ICU collations, which conda-forge's PostgreSQL 16 lacks.
+  (($1 > 16)) || excluded=(--skip any_case_comparison_ignores_case --skip rejects_index_with_outdated_collation_version --skip child_ignores_case)
   fetch DOMICILE_TEST_POSTGRES "postgresql=$1"
   local -x DOMICILE_TEST_POSTGRES_BIN=$DOMICILE_TEST_POSTGRES/bin
   "$DOMICILE_TEST_POSTGRES_BIN/postgres" --version

@@ -340,8 +340,9 @@ impl<const IS_MYSQL: bool> MySqlFamilyFixture<IS_MYSQL> {
 
     async fn empty(settings: &[&str]) -> Self {
         let ca = TestCa::new();
+        let is_mysql = IS_MYSQL || std::env::var_os("DOMICILE_TEST_REPLACE_MARIADB").is_some();
         let fixture = Self {
-            server: MySqlServer::start(&ca, settings, IS_MYSQL).await,
+            server: MySqlServer::start(&ca, settings, is_mysql).await,
             ca,
             replica: Mutex::new(None),
             credentials: temp_dir(),
