@@ -83,6 +83,17 @@ impl BatchBisector {
         }
     }
 
+    /// Calls the subjects from index `first` on one by one.
+    pub fn isolate_from(&mut self, first: usize) {
+        self.pending.retain(|part| part.start < first);
+        self.pending.splice(
+            ..0,
+            (first..self.verdicts.len())
+                .rev()
+                .map(|index| index..index + 1),
+        );
+    }
+
     /// Returns the range of subjects to call next, or `None` if the batch is finished.
     pub fn next_part(&mut self) -> Option<Range<usize>> {
         if self.aborted || self.failed_calls >= self.max_failed_calls {

@@ -16,6 +16,7 @@ use super::breaker::BreakerFault;
 use super::evidence::{last_erasure, lost_response_evidence};
 use super::lease::{LeaseExpiredError, LocalLease, while_held};
 use super::metrics::TargetMetrics;
+use super::slow_erasures::{MAX_TIMEOUT, SLOW_AFTER_TIMEOUTS};
 use super::step_outcome::{ErasureResult, failure_scope};
 use domicile_connectors::{
     Connector, FailureReason, Presence, Subject, SubjectResults, TargetError,
@@ -40,6 +41,8 @@ pub struct ErasureStep {
     pub prior_evidence: Evidence,
     /// The number of earlier failed attempts.
     pub failed_attempts: u32,
+    /// How often the step has timed out in this worker.
+    pub timeouts: u32,
 }
 
 /// The result of executing a batch.
@@ -83,11 +86,12 @@ pub async fn erase_and_verify(
     metrics: TargetMetrics<'_>,
 ) -> BatchOutcome {
     // Steps that have failed before run last, in a separate call.
-    let (mut order, suspects): (Vec<usize>, Vec<usize>) = steps
-        .iter()
-        .enumerate()
-        .map(|(i, _)| i)
-        .partition(|i| steps.get(*i).is_some_and(|p| p.failed_attempts == 0));
+    let (mut order, suspects): (Vec<usize>, Vec<usize>) =
+        steps.iter().enumerate().map(|(i, _)| i).partition(|i| {
+            steps
+                .get(*i)
+                .is_some_and(|p| p.failed_attempts == 0 && p.timeouts == 0)
+        });
     let first_suspect = order.len();
     order.extend(suspects);
 
@@ -102,6 +106,9 @@ pub async fn erase_and_verify(
         pending_evidence: Vec::new(),
     };
     let mut bisector = BatchBisector::new(order.len(), first_suspect);
+    if steps.iter().any(|step| step.timeouts > 0) {
+        bisector.isolate_from(first_suspect);
+    }
     let (mut failure, mut lease_lost, mut any_call_completed) = (None, false, false);
     while !stop.is_cancelled()
         && let Some(part) = bisector.next_part()
@@ -341,6 +348,13 @@ impl<'a> BatchExecution<'a> {
             .collect()
     }
 
+    fn call_timeout(&self) -> Duration {
+        match self.steps {
+            [step] if step.timeouts >= SLOW_AFTER_TIMEOUTS => MAX_TIMEOUT * 4,
+            _ => CONNECTOR_CALL_TIMEOUT,
+        }
+    }
+
     async fn erase(
         &mut self,
         indices: &[usize],
@@ -349,7 +363,7 @@ impl<'a> BatchExecution<'a> {
         let mut started = false;
         let call = async {
             started = true;
-            tokio::time::timeout(CONNECTOR_CALL_TIMEOUT, self.connector.erase(&subjects)).await
+            tokio::time::timeout(self.call_timeout(), self.connector.erase(&subjects)).await
         };
         let response = while_held(self.lease, call).await;
         let response = response.map(|response| require_complete_response(response, indices.len()));
@@ -377,10 +391,8 @@ impl<'a> BatchExecution<'a> {
         erased: &[Evidence],
     ) -> Result<Result<SubjectResults<Presence>, TargetError>, LeaseExpiredError> {
         let subjects = self.subjects(indices);
-        let call = tokio::time::timeout(
-            CONNECTOR_CALL_TIMEOUT,
-            self.connector.probe(&subjects, erased),
-        );
+        let call =
+            tokio::time::timeout(self.call_timeout(), self.connector.probe(&subjects, erased));
         let response =
             require_complete_response(while_held(self.lease, call).await?, indices.len());
         match &response {
@@ -446,7 +458,7 @@ fn require_complete_response<T>(
 ) -> Result<SubjectResults<T>, TargetError> {
     let Ok(response) = response else {
         let message = format!(
-            "timed out after {}s waiting for the target to respond",
+            "timed out after at least {}s waiting for the target to respond",
             CONNECTOR_CALL_TIMEOUT.as_secs()
         );
         return Err(TargetError::new(FailureReason::Unreachable, message).mark_maybe_applied());

@@ -9,6 +9,7 @@
 //! - [`target_diff`]: which loops to start and stop
 //! - [`decrypt`]: the identifiers of a claimed step
 //! - [`mod@erase_and_verify`], [`bisection`]: batch execution and isolation of poison items
+//! - `slow_erasures`: longer timeouts for data subjects with many rows
 //! - [`chunk_writer`]: storage of exported data in the ledger
 //! - [`step_outcome`], [`evidence`], [`results`]: deciding and recording the result of a step
 //! - [`wakeups`], [`polling`], [`batch_size`], [`backoff`], [`breaker`]: scheduling and retries
@@ -52,6 +53,7 @@ pub mod resolution;
 pub mod results;
 pub mod rule_check;
 mod scan_gate;
+mod slow_erasures;
 mod step_loop;
 pub mod step_outcome;
 pub mod target_diff;
@@ -439,10 +441,20 @@ impl Worker {
     /// Creates a connector with its own connections. If that fails, returns a connector that fails
     /// every call with the error, so that the waiting steps report the cause.
     fn new_connector(&self, workflow: &str, target: &Target) -> Box<dyn Connector> {
-        let (tls, credentials) = (&self.args.tls, &self.args.targets);
-        let role = role(workflow, Role::Worker);
-        domicile_connectors::build_connector(target, tls, credentials, &role, connector_limits())
-            .unwrap_or_else(|error| Box::new(FailingConnector::new(&format!("{error:#}"))))
+        self.connector_factory(workflow, target)(connector_limits())
+    }
+
+    fn connector_factory(
+        &self,
+        workflow: &str,
+        target: &Target,
+    ) -> slow_erasures::ConnectorFactory {
+        let (tls, credentials) = (self.args.tls.clone(), self.args.targets.clone());
+        let (role, target) = (role(workflow, Role::Worker), target.clone());
+        Box::new(move |limits| {
+            domicile_connectors::build_connector(&target, &tls, &credentials, &role, limits)
+                .unwrap_or_else(|error| Box::new(FailingConnector::new(&format!("{error:#}"))))
+        })
     }
 
     /// Starts a target's rule checker, and its erasure and export loops.
@@ -487,6 +499,7 @@ impl Worker {
             load_monitor: active.load_monitor.clone(),
             ledger_reachable: active.ledger_reachable.clone(),
             target_state: TargetState::default(),
+            slow_connectors: Some(self.connector_factory(&active.workflow.name, &target)),
         };
         let exports = ExportExecutor {
             context: self.new_context(active, Operation::Export, &target, keys, &stop),

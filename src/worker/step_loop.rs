@@ -45,6 +45,15 @@ pub trait Executor {
 
     fn observe_claim(&self, _reached_ledger: bool) {}
 
+    /// Removes the steps from a batch that are executed elsewhere, in `tasks`.
+    fn divert(
+        &mut self,
+        _batch: &mut ClaimedBatch,
+        _claim_sent_at: BootInstant,
+        _tasks: &mut JoinSet<()>,
+    ) {
+    }
+
     /// Executes a batch that is not empty, and returns the results that remain to be recorded. Must
     /// not call the target after `lease` has ended.
     async fn execute(
@@ -125,7 +134,7 @@ impl LoopContext {
 pub async fn run<E: Executor>(context: Arc<LoopContext>, mut executor: E) {
     let mut state = LoopState::default();
     let mut wakeups = context.wakeups.clone();
-    let mut reports = JoinSet::new();
+    let (mut reports, mut diverted) = (JoinSet::new(), JoinSet::new());
     while !context.stop.is_cancelled() {
         let now = BootInstant::now();
         let permit = state.breaker.permit(now);
@@ -156,7 +165,7 @@ pub async fn run<E: Executor>(context: Arc<LoopContext>, mut executor: E) {
         };
         let claimed = context.ledger.claim_steps(claim).await;
         executor.observe_claim(claimed.is_ok());
-        let batch = match claimed {
+        let mut batch = match claimed {
             Ok(batch) => batch,
             Err(error) => {
                 context.metrics().record_ledger_error("claim");
@@ -167,7 +176,9 @@ pub async fn run<E: Executor>(context: Arc<LoopContext>, mut executor: E) {
             }
         };
         let count = u32::try_from(batch.steps.len()).unwrap_or(u32::MAX);
-        if count == 0 {
+        while diverted.try_join_next().is_some() {}
+        executor.divert(&mut batch, claim_sent_at, &mut diverted);
+        if batch.steps.is_empty() {
             // The loop is idle, so reporting inline delays no step.
             let stats = state.stats.take_if_due(BootInstant::now());
             context.report_stats(stats).await;
@@ -197,11 +208,12 @@ pub async fn run<E: Executor>(context: Arc<LoopContext>, mut executor: E) {
     }
     // Each task has its own timeout.
     while reports.join_next().await.is_some() {}
+    while diverted.join_next().await.is_some() {}
 }
 
 /// Executes a batch while renewing the leases of all its steps, even of those that fail early,
 /// because the results are recorded together.
-async fn execute(
+pub async fn execute(
     context: &LoopContext,
     executor: &mut impl Executor,
     state: &mut LoopState,

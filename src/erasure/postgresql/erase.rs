@@ -69,6 +69,10 @@ impl PostgreSqlConnector {
         if self.rules.iter().any(|rule| !rule.referenced_by.is_empty()) {
             begin_sql = format!("{begin_sql}; {}", statements::LOCK_SHARED_ROWS_SQL);
         }
+        if matches!(self.source, super::ConnectionSource::Store { .. }) {
+            // An abandoned statement would keep its rows locked for up to an hour.
+            begin_sql.push_str("; SET LOCAL client_connection_check_interval = '1s'");
+        }
         let wal = self.wal_statements(connection).await?;
         let transaction = self.begin(connection, &begin_sql, wal.force_write).await?;
         let (xid, journal_recipient) = check_erasure_start(&transaction)?;

@@ -164,6 +164,7 @@ fn step(id: &str) -> ErasureStep {
         awaits_second_probe: false,
         prior_evidence: Evidence::default(),
         failed_attempts: 0,
+        timeouts: 0,
     }
 }
 

@@ -20,9 +20,12 @@ use crate::evidence::merge_erasures;
 use crate::guards::{GuardedConnector, HeldSubjects};
 use crate::lease::LocalLease;
 use crate::load_monitor::LoadMonitor;
-use crate::results::{StepReport, build_step_report, claimed_at};
+use crate::results::{StepReport, build_step_report, claimed_at, report_results};
 use crate::rule_check::{CheckerSignals, RuleChecker, should_reschedule, wait_for_first_check};
 use crate::scan_gate::ScanGate;
+use crate::slow_erasures::{
+    ConnectorFactory, SLOW_AFTER_TIMEOUTS, TimeoutCounts, abandon_on_new_hold, extended_limits,
+};
 use crate::step_loop::{self, Executor, LoopContext, LoopState};
 use crate::step_outcome::{ErasureResult, StepContext, decide_outcome, estimate_database_time};
 use crate::throttle::ExecutedBatch;
@@ -32,7 +35,7 @@ use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::{AttemptResult, ClaimedBatch, ClaimedStep, FinishedStep};
 use domicile_requests::evidence::Evidence;
 use domicile_requests::model::{Identifiers, PrivacyRequestKind};
-use domicile_requests::workflow_file::Workflow;
+use domicile_requests::workflow_file::{System, Workflow};
 
 /// Delay before polling for a released step. A release sends no notification, and takes effect only
 /// once the ledger has recorded it.
@@ -52,6 +55,8 @@ pub struct ErasureExecutor {
     /// Whether the most recent claim of erasures, at any target, reached the ledger.
     pub ledger_reachable: Arc<AtomicBool>,
     pub target_state: TargetState,
+    /// Creates the connector for a slow erasure. `None` in the executor that runs one.
+    pub slow_connectors: Option<ConnectorFactory>,
 }
 
 /// The state that the executor keeps between batches.
@@ -65,6 +70,7 @@ pub struct TargetState {
     rescheduled_at: Option<BootInstant>,
     holds: HeldSubjects,
     gate: ScanGate,
+    timeouts: TimeoutCounts,
     /// The batch that awaits its follow-up, and when its claim was sent.
     last_batch: Option<(ExecutedBatch, BootInstant)>,
 }
@@ -81,6 +87,48 @@ impl Executor for ErasureExecutor {
     fn observe_claim(&self, reached_ledger: bool) {
         self.ledger_reachable
             .store(reached_ledger, Ordering::Relaxed);
+    }
+
+    fn divert(
+        &mut self,
+        batch: &mut ClaimedBatch,
+        claim_sent_at: BootInstant,
+        tasks: &mut JoinSet<()>,
+    ) {
+        let timeouts = &self.target_state.timeouts;
+        let slow = batch
+            .steps
+            .iter()
+            .position(|step| timeouts.get(step.step.request) >= SLOW_AFTER_TIMEOUTS);
+        let (Some(index), Some(new_connector), true) =
+            (slow, &self.slow_connectors, tasks.is_empty())
+        else {
+            return;
+        };
+        let step = batch.steps.remove(index);
+        let limits = extended_limits(step.failures.max(timeouts.get(step.step.request)));
+        let executor = Self {
+            context: self.context.clone(),
+            workflow: self.workflow.clone(),
+            connector: new_connector(limits).into(),
+            signals: self.signals.clone(),
+            load_monitor: self.load_monitor.clone(),
+            ledger_reachable: self.ledger_reachable.clone(),
+            target_state: TargetState {
+                timeouts: timeouts.clone(),
+                ..TargetState::default()
+            },
+            slow_connectors: None,
+        };
+        let batch = ClaimedBatch {
+            steps: vec![step],
+            holds_digest: batch.holds_digest.clone(),
+        };
+        tasks.spawn(
+            executor
+                .run_slow_erasure(batch, claim_sent_at)
+                .in_current_span(),
+        );
     }
 
     async fn execute(
@@ -107,6 +155,16 @@ impl Executor for ErasureExecutor {
                             .merge(&row_keys.map_err(|error| decryption_failure(&step, &error))?);
                         Ok(identifiers)
                     });
+            let timeouts = self.target_state.timeouts.get(step.step.request);
+            let identifiers = match timeouts >= SLOW_AFTER_TIMEOUTS
+                && self.slow_connectors.is_some()
+            {
+                true => Err(TargetError::new(
+                    FailureReason::Timeout,
+                    "the erasure needs a longer timeout, and waits for another such erasure to finish",
+                )),
+                false => identifiers,
+            };
             match identifiers {
                 Ok(identifiers) => {
                     erasure_steps.push(ErasureStep {
@@ -115,6 +173,7 @@ impl Executor for ErasureExecutor {
                         awaits_second_probe: step.settling,
                         prior_evidence,
                         failed_attempts: step.failures,
+                        timeouts,
                     });
                     steps.push(step);
                 }
@@ -165,12 +224,15 @@ impl Executor for ErasureExecutor {
                     .stats
                     .record_batch(count, BootInstant::now().duration_since(claim_sent_at));
             }
-            self.update_target_health(state, &outcome, elapsed);
+            if self.slow_connectors.is_some() {
+                self.update_target_health(state, &outcome, elapsed);
+            }
         }
         let result = outcome.unverified.into_iter().zip(outcome.results);
         for ((step, (prior_evidence, row_keys)), (unverified, result)) in
             steps.into_iter().zip(prior_evidence).zip(result)
         {
+            self.count_timeout(&step, &result);
             let mut report = self.finish_step(
                 state,
                 claim_sent_at,
@@ -220,6 +282,43 @@ impl ErasureExecutor {
         wait_for_first_check(rules_checked.subscribe(), &context.stop).await;
         step_loop::run(context.clone(), self).await;
         context.metrics().remove_gauges();
+    }
+
+    async fn run_slow_erasure(mut self, batch: ClaimedBatch, claim_sent_at: BootInstant) {
+        let (context, mut state) = (self.context.clone(), LoopState::default());
+        // The usual batches judge the target's health, so a failure here counts against the step.
+        state.breaker.record_success();
+        self.target_state.gate.scanned = self.signals.scanned.borrow().clone();
+        let results = Box::pin(step_loop::execute(
+            &context,
+            &mut self,
+            &mut state,
+            batch,
+            claim_sent_at,
+        ))
+        .await;
+        report_results(&context.ledger, results, claim_sent_at, context.metrics()).await;
+        let gate = &self.target_state.gate;
+        if gate.needs_scan() {
+            self.signals.rescan(&gate.scanned, &context.stop).await;
+        }
+    }
+
+    fn count_timeout(&self, step: &ClaimedStep, result: &ErasureResult) {
+        // Other systems keep what an interrupted erasure has done, so a retry makes progress.
+        let is_sql = matches!(
+            self.context.target.system,
+            System::PostgreSql { .. } | System::MySql { .. }
+        );
+        match result {
+            ErasureResult::Failed(error) | ErasureResult::TargetFailed(error)
+                if is_sql && error.reason == FailureReason::Timeout && !error.maybe_applied =>
+            {
+                self.target_state.timeouts.increment(step.step.request);
+            }
+            ErasureResult::Absent { .. } => self.target_state.timeouts.remove(step.step.request),
+            _ => {}
+        }
     }
 
     /// Returns the throttle's view of a batch that was just claimed.
@@ -279,15 +378,23 @@ impl ErasureExecutor {
             guards,
         );
         let (was_healthy, metrics) = (state.breaker.is_known_healthy(), self.context.metrics());
-        let outcome = erase_and_verify(
+        let erasure = erase_and_verify(
             &connector,
             lease,
             &self.context.stop,
             steps,
             was_healthy,
             metrics,
-        )
-        .await;
+        );
+        let holds = Box::pin(abandon_on_new_hold(
+            &self.context,
+            &self.target_state.holds.subjects,
+            lease,
+        ));
+        let outcome = tokio::select! {
+                    outcome = erasure => outcome,
+                    never = holds, if self.slow_connectors.is_none() => match never {},
+        };
         let row_keys = Vec::from_iter(steps.iter().map(|step| {
             let mut keys = connector.row_keys(&step.identifiers);
             if !keys.is_empty() {
