@@ -335,6 +335,7 @@ impl Agent {
                 primary.reconfiguration.is_none()
                     && primary.renewal.is_none()
                     && primary.switchover.is_none()
+                    && self.requests.checkpoint.is_none()
             }
             // A voter without a configuration is only waiting for the manager or for a message from
             // a primary.

@@ -7,10 +7,12 @@
 
 use std::time::{Duration, Instant};
 
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use super::{Agent, voter_ids};
 use crate::apiserver::store_view;
+use crate::postgres::session::PostgresSocket;
 use domicile_api::PrivacyDataStore;
 use domicile_failover::{Event, LocalState, Role};
 
@@ -19,6 +21,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a requested switchover waits for its target's failover slots (logical replication slots
 /// that are synchronized to standbys). A slot without a consumer may never synchronize.
 const SLOT_SYNC_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long a requested switchover waits for its preliminary checkpoint.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The requests that the agent has acted on.
 #[derive(Default)]
@@ -33,6 +38,8 @@ pub(super) struct RequestState {
     pending_switchover: Option<(String, Instant)>,
     /// The target for which the manager has confirmed that it has all failover slots.
     pub(super) slots_ready_on: Option<String>,
+    /// The checkpoint that precedes the pending switchover.
+    pub(super) checkpoint: Option<AbortOnDropHandle<()>>,
 }
 
 impl RequestState {
@@ -82,6 +89,7 @@ impl Agent {
     /// Returns the event for a switchover that the store requests, at most once per
     /// `RETRY_INTERVAL` for the same target and term.
     fn next_switchover_event(&mut self, store: &PrivacyDataStore) -> Option<Event<String>> {
+        let checkpoint = self.requests.checkpoint.take();
         // A switchover would abort the restart and become a failover to any standby.
         if self.operations.is_restarting() {
             return None;
@@ -120,6 +128,17 @@ impl Agent {
                     .clone(),
             ),
         };
+        let checkpoint = checkpoint.unwrap_or_else(|| {
+            let socket = PostgresSocket {
+                run_dir: self.config.run_dir.clone(),
+                port: self.config.port,
+            };
+            AbortOnDropHandle::new(tokio::spawn(socket.checkpoint(CHECKPOINT_TIMEOUT)))
+        });
+        if !checkpoint.is_finished() {
+            self.requests.checkpoint = Some(checkpoint);
+            return None;
+        }
         self.requests.last_switchover = Some((attempt.0, attempt.1, Instant::now()));
         info!(target, "starting the requested switchover");
         Some(Event::Switchover(voter))

@@ -556,7 +556,7 @@ impl Manager {
         }
     }
 
-    fn postgres_socket(&self) -> crate::postgres::session::PostgresSocket {
+    pub(super) fn postgres_socket(&self) -> crate::postgres::session::PostgresSocket {
         crate::postgres::session::PostgresSocket {
             run_dir: self.context.config.run_dir.clone(),
             port: self.context.config.port,

@@ -13,10 +13,24 @@ use crate::agent::AgentInput;
 use crate::postgres::postmaster::ShutdownMode;
 use crate::probes::StatusSnapshot;
 
+/// The part of the pod's grace period of 75 seconds that the shutdown itself cannot need.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(19);
+
 impl Manager {
     /// Cancels background jobs, steps down and stops PostgreSQL.
     pub(super) async fn shut_down(&mut self, mode: ShutdownMode) {
         info!(how = ?mode, "shutting down");
+        if mode == ShutdownMode::Fast
+            && self
+                .server_status()
+                .is_some_and(|status| !status.in_recovery)
+        {
+            let checkpoint = self.postgres_socket().checkpoint(CHECKPOINT_TIMEOUT);
+            tokio::select! {
+                            () = checkpoint => {}
+                            _ = self.channels.shutdown.wait_for(|mode| *mode == Some(ShutdownMode::Immediate)) => {}
+            }
+        }
         self.report_stopping();
         if let Some(job) = self.job.take() {
             job.task.handle.abort();

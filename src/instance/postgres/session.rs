@@ -25,6 +25,18 @@ pub struct PostgresSocket {
     pub port: u16,
 }
 
+impl PostgresSocket {
+    /// Writes the dirty buffers while PostgreSQL still serves. With a large `shared_buffers`, that takes
+    /// longer than a switchover allows for its shutdown. The shutdown works without it, so errors are ignored.
+    pub async fn checkpoint(self, timeout: Duration) {
+        let connect =
+            Session::connect(&self.run_dir, self.port, "postgres", Duration::from_secs(1));
+        if let Ok(session) = Box::pin(connect).await {
+            let _ = session.execute_with_timeout("CHECKPOINT", timeout).await;
+        }
+    }
+}
+
 /// The size of the prepared statement cache. There are about a dozen fixed queries. The limit keeps
 /// dynamically built SQL from filling PostgreSQL's memory.
 const MAX_PREPARED_STATEMENTS: usize = 32;
