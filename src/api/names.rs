@@ -70,6 +70,8 @@ pub mod env {
     pub const NEW_DISK: &str = "claim:";
     /// IP address of the pod.
     pub const ADDRESS: &str = "DOMICILE_ADDRESS";
+    /// The value of `shared_buffers` for a restore.
+    pub const SHARED_BUFFERS: &str = "DOMICILE_SHARED_BUFFERS";
 }
 
 /// Returns the name of the instance with the number `slot` (from 1), which is also the name of its

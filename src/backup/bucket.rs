@@ -15,12 +15,14 @@ use jiff::Timestamp;
 
 pub use domicile_buckets::BucketObject;
 use domicile_buckets::{
-    BucketError, ErrorKind, ListCursor, ListQuery, LockStatus, ObjectPath, ObjectStoreClient,
-    VersionEntry,
+    BucketError, ErrorKind, ListCursor, ListQuery, LockStatus, ObjectPage, ObjectPath,
+    ObjectStoreClient, VersionEntry,
 };
 use domicile_cloud::http::HttpClient;
+use domicile_shared::backoff::Backoff;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
+use crate::layout::LINEAGE_FILE;
 use crate::mounted_secret::{self, BucketCredentials};
 
 /// Maximum number of concurrent version listings during a deletion.
@@ -29,10 +31,16 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Long enough for a base backup chunk, which can take a minute on a slow link.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// How long a base backup or a restore waits for an unavailable bucket. The operator reassigns a
+/// backup that has stalled for 20 minutes.
+const MAX_OUTAGE: Duration = Duration::from_secs(15 * 60);
+const OUTAGE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
+
 /// A handle to the objects under one key prefix of a backup bucket.
 pub struct BackupBucket {
     client: ObjectStoreClient,
     prefix: String,
+    max_outage: Duration,
 }
 
 /// Reads an object listing page by page.
@@ -45,6 +53,19 @@ pub struct ObjectPager<'b> {
 }
 
 impl ObjectPager<'_> {
+    /// Returns the position of the next page, or `None` after the last page.
+    #[must_use]
+    pub fn position(&self) -> Option<&str> {
+        self.next_token.as_deref()
+    }
+
+    /// Continues at a [position](Self::position) of an earlier listing with the same arguments.
+    #[must_use]
+    pub fn resume_at(mut self, position: &str) -> Self {
+        self.next_token = Some(position.to_owned());
+        self
+    }
+
     /// Returns the next page of objects in key order, or `None` after the last page.
     pub async fn next_page(&mut self) -> Result<Option<Vec<BucketObject>>, TargetError> {
         let Some(token) = &self.next_token else {
@@ -61,7 +82,7 @@ impl ObjectPager<'_> {
             },
             token,
         };
-        let page = self.bucket.client.list_objects(query).await?;
+        let page = self.bucket.list_page(query).await?;
         let mut objects = Vec::new();
         for mut object in page.objects {
             object.name = relative_name(&object.name, &self.bucket.prefix)?;
@@ -73,6 +94,13 @@ impl ObjectPager<'_> {
         self.next_token = page.next_token;
         Ok(Some(objects))
     }
+}
+
+fn is_transient(error: &TargetError) -> bool {
+    matches!(
+        error.reason,
+        FailureReason::Unreachable | FailureReason::Timeout
+    )
 }
 
 fn relative_name(key: &str, prefix: &str) -> Result<String, TargetError> {
@@ -95,7 +123,47 @@ impl BackupBucket {
         Ok(Self {
             client: ObjectStoreClient::new(&config.bucket, access, http)?,
             prefix: config.folder.clone(),
+            max_outage: Duration::ZERO,
         })
+    }
+
+    /// Makes reads, writes and listings outlast an outage, for work that would otherwise start over.
+    #[must_use]
+    pub fn with_retries(self) -> Self {
+        Self {
+            max_outage: MAX_OUTAGE,
+            ..self
+        }
+    }
+
+    async fn retry<T, F>(&self, request: impl Fn() -> F) -> Result<T, TargetError>
+    where
+        F: Future<Output = Result<T, TargetError>>,
+    {
+        let (started_at, mut backoff) = (tokio::time::Instant::now(), OUTAGE_BACKOFF);
+        let may_retry =
+            |error: &TargetError| is_transient(error) && started_at.elapsed() < self.max_outage;
+        loop {
+            match Box::pin(request()).await {
+                Err(error) if may_retry(&error) => {}
+                result => return result,
+            }
+            // Poll with a small request, because each attempt may send a whole chunk.
+            loop {
+                backoff.wait().await;
+                if !Box::pin(self.get_once(LINEAGE_FILE, 0))
+                    .await
+                    .is_err_and(|error| may_retry(&error))
+                {
+                    break;
+                }
+            }
+        }
+    }
+
+    async fn list_page(&self, query: ListQuery<'_>) -> Result<ObjectPage, TargetError> {
+        self.retry(|| async { Ok(self.client.list_objects(query).await?) })
+            .await
     }
 
     /// Narrows the handle to a subdirectory of its prefix.
@@ -140,12 +208,18 @@ impl BackupBucket {
     /// Writes an object, replacing any object of the same name.
     pub async fn put(&self, name: &str, bytes: impl Into<Bytes>) -> Result<(), TargetError> {
         let name = format!("{}{name}", self.prefix);
-        Ok(self.client.put(&name, &bytes.into()).await?)
+        let bytes = bytes.into();
+        self.retry(|| async { Ok(self.client.put(&name, &bytes).await?) })
+            .await
     }
 
     /// Returns an object's content, or `None` if the object does not exist. Fails if it is larger
     /// than `max_bytes`.
     pub async fn get(&self, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>, TargetError> {
+        self.retry(|| self.get_once(name, max_bytes)).await
+    }
+
+    async fn get_once(&self, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>, TargetError> {
         let key = format!("{}{name}", self.prefix);
         let Some(mut stream) = self.client.get(&key, None).await? else {
             return Ok(None);
@@ -197,7 +271,7 @@ impl BackupBucket {
                 start_after: "",
                 token: &token,
             };
-            let page = self.client.list_objects(query).await?;
+            let page = self.list_page(query).await?;
             for directory in &page.directories {
                 dirs.push(relative_name(directory, &prefix)?);
             }

@@ -8,7 +8,7 @@
 //! - [`bucket`]: reading, writing, listing and deleting objects
 //! - [`codec`]: compression and encryption
 //! - [`base_backup`]: base backup metadata and selection
-//! - [`wal_index`], [`wal_summary`]: the archived WAL, per segment and in compact form
+//! - [`wal_listing`], [`wal_summary`]: listing the archived WAL, and holding it in compact form
 //! - [`erasure_journal`]: the erasures of personal data that a restore must replay
 //! - [`restore_request`]: the parameters of a restore
 //! - [`retention`]: which backups, WAL and keys have expired
@@ -27,5 +27,7 @@ pub mod mounted_secret;
 pub mod restore_request;
 pub mod retention;
 pub mod source_history;
-pub mod wal_index;
+#[cfg(test)]
+mod wal_index;
+pub mod wal_listing;
 pub mod wal_summary;

@@ -1,10 +1,4 @@
-//! Indexes the archived WAL of a backup lineage by segment, from a listing of the bucket. A lineage
-//! is one unforked WAL history.
-//!
-//! A segment can be archived more than once: partially while it is still being written, and again
-//! in a later term (the tenure of one elected primary).
-//!
-//! The index selects the object to use for each segment, and finds gaps in the WAL.
+//! The reference model for the tests of `wal_summary`: an index with one entry for each segment.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +8,7 @@ use jiff::Timestamp;
 use crate::bucket::BucketObject;
 use crate::layout::{WalObject, parse_segment_name};
 
-/// Upper bound on the number of segments that an archiver uploads concurrently.
-pub(crate) const MAX_SEGMENTS_IN_FLIGHT: u64 = 8;
+use crate::wal_summary::{MAX_SEGMENTS_IN_FLIGHT, rank};
 
 /// The archived WAL segments and timeline history files of one lineage.
 #[derive(Clone, Debug, Default)]
@@ -185,13 +178,6 @@ impl WalIndex {
                 || best.is_some_and(|best| best.object.rank() > parsed.rank())
         })
     }
-}
-
-/// Returns a sort key (length, term) for the objects of one segment: the longer object ranks
-/// higher, and the later term breaks ties. A complete segment (`partial_len` is `None`) is the
-/// longest.
-pub(crate) fn rank(partial_len: Option<u64>, term: u64) -> (u64, u64) {
-    (partial_len.unwrap_or(u64::MAX), term)
 }
 
 impl WalObject {

@@ -5,9 +5,8 @@
 //! in a later term (the tenure of one elected primary). The longest object supersedes the others,
 //! and the later term breaks ties.
 //!
-//! [`WalIndex`](crate::wal_index::WalIndex) tracks every segment, as a restore requires. This
-//! module stores only runs of consecutive segments, so a listing can be consumed page by page and
-//! months of WAL need little memory. Both types give the same results.
+//! Only runs of consecutive segments are stored, so a listing can be consumed page by page and
+//! months of WAL need little memory.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +15,16 @@ use jiff::Timestamp;
 
 use crate::bucket::BucketObject;
 use crate::layout::{WalObject, parse_segment_name};
-use crate::wal_index::{MAX_SEGMENTS_IN_FLIGHT, rank};
+
+/// Upper bound on the number of segments that an archiver uploads concurrently.
+pub(crate) const MAX_SEGMENTS_IN_FLIGHT: u64 = 8;
+
+/// Returns a sort key (length, term) for the objects of one segment: the longer object ranks
+/// higher, and the later term breaks ties. A complete segment (`partial_len` is `None`) is the
+/// longest.
+pub(crate) fn rank(partial_len: Option<u64>, term: u64) -> (u64, u64) {
+    (partial_len.unwrap_or(u64::MAX), term)
+}
 
 /// The archived WAL of one lineage, stored as runs of consecutive segments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,6 +35,8 @@ pub struct WalSummary {
     /// Partial segments for which no complete segment was archived, keyed by timeline and segment
     /// number.
     partials: BTreeMap<(u32, u64), PartialSegment>,
+    /// The latest term that archived each timeline history file, by file name.
+    histories: BTreeMap<String, u64>,
     /// Whether any object has been superseded by another.
     has_superseded: bool,
 }
@@ -87,9 +97,15 @@ impl WalSummary {
         Some((parsed, segment_id))
     }
 
-    /// Adds an object to the summary. Objects other than WAL segments are ignored.
+    /// Adds an object to the summary. Objects other than WAL files are ignored.
     pub fn add(&mut self, object: &BucketObject) {
         let Some((parsed, segment_id)) = self.parse_segment(object) else {
+            if let Some(history) =
+                WalObject::parse(&object.name).filter(|o| o.file.ends_with(".history"))
+            {
+                let term = self.histories.entry(history.file).or_default();
+                *term = history.term.max(*term);
+            }
             return;
         };
         let (timeline, number) = segment_id;
@@ -111,6 +127,42 @@ impl WalSummary {
             };
             self.partials.insert(segment_id, partial);
         }
+    }
+
+    /// Returns the object for a WAL file, given PostgreSQL's name of the file.
+    #[must_use]
+    pub fn find(&self, file: &str) -> Option<WalObject> {
+        let (term, partial_len) = match parse_segment_name(file, self.segment_bytes) {
+            None => (*self.histories.get(file)?, None),
+            Some((timeline, number)) => match self.find_run(timeline, number) {
+                Some((_, run)) => (run.term, None),
+                None => self
+                    .partials
+                    .get(&(timeline, number))
+                    .map(|partial| (partial.term, Some(partial.len)))?,
+            },
+        };
+        Some(WalObject {
+            term,
+            file: file.to_owned(),
+            partial_len,
+        })
+    }
+
+    #[must_use]
+    pub fn latest_timeline(&self) -> Option<u32> {
+        self.latest_timeline_and_term()
+            .map(|(timeline, _)| timeline)
+    }
+
+    /// Returns the distance between the first and the last segment.
+    pub(crate) fn spanned_segments(&self) -> u64 {
+        let ranges = self.ranges();
+        let last = ranges.iter().map(|range| range.last).max();
+        ranges
+            .first()
+            .zip(last)
+            .map_or(0, |(range, last)| last - range.first)
     }
 
     /// Returns the first segment number and the run that contain the given segment.
@@ -324,6 +376,9 @@ mod tests {
             let (index, summary) = (WalIndex::new(&objects, SEGMENT_BYTES), WalSummary::from_objects(&objects, SEGMENT_BYTES));
             let from = from * SEGMENT_BYTES;
             prop_assert_eq!(summary.end(), index.end());
+            for file in objects.iter().map(|object| WalObject::parse(&object.name).unwrap().file) {
+                prop_assert_eq!(summary.find(&file), index.find(&file).cloned());
+            }
             prop_assert_eq!(summary.first_gap(from), index.first_gap(from));
             prop_assert_eq!(summary.resume_lsn(), index.resume_lsn());
             prop_assert_eq!(summary.latest_timeline_and_term(), index.latest_timeline().zip(index.last_term()));

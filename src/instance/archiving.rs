@@ -46,6 +46,7 @@ use domicile_backup::mounted_secret::BackupSecret;
 use domicile_failover::Lsn;
 use domicile_shared::backoff::Backoff;
 use domicile_shared::lsn::parse_lsn;
+use domicile_shared::progress::ProgressMeter;
 
 pub use self::slot::{ARCHIVE_SLOT_NAME, ensure as ensure_archive_slot};
 
@@ -151,6 +152,7 @@ struct BaseBackupJob {
     id: String,
     task: Option<AbortOnDropHandle<anyhow::Result<()>>>,
     retry_at: Option<Instant>,
+    progress: ProgressMeter,
     backoff: Backoff,
 }
 
@@ -230,6 +232,7 @@ impl Archiver {
                 id: id.clone(),
                 task: None,
                 retry_at: None,
+                progress: ProgressMeter::default(),
                 backoff: BASE_BACKUP_BACKOFF,
             });
             self.state.base = Some(BaseBackupStatus::Running { id: id.clone() });
@@ -261,8 +264,12 @@ impl Archiver {
         let backing_off = job.retry_at.is_some_and(|at| Instant::now() < at);
         if job.task.is_none() && !done && !backing_off {
             info!(backup = id, "starting base backup");
-            let backup =
-                base_backup::take_base_backup(self.args.clone(), secret.clone(), id.clone());
+            let backup = base_backup::take_base_backup(
+                self.args.clone(),
+                secret.clone(),
+                id.clone(),
+                job.progress.clone(),
+            );
             job.task = Some(AbortOnDropHandle::new(tokio::spawn(backup)));
         }
     }
@@ -288,7 +295,9 @@ impl Archiver {
         back_off_until_role_change(&mut self.backoff, &self.args.run_dir, directive).await;
     }
 
-    fn write_status(&self) {
+    fn write_status(&mut self) {
+        let running = self.base_backup.as_ref().filter(|job| job.task.is_some());
+        self.state.progress = running.and_then(|job| job.progress.get());
         if let Err(e) = control::write_status(&self.args.run_dir, &self.state) {
             warn!(error = %e, "failed to report the archiver status to the instance manager");
         }

@@ -300,6 +300,7 @@ impl Manager {
                 volume_root: self.context.volume.root().to_owned(),
                 run_dir: self.context.config.run_dir.clone(),
                 children: self.context.children.clone(),
+                progress: Default::default(),
             }),
             _ => None,
         }

@@ -20,7 +20,7 @@
 //!    `opt_out_replay` does the same for opt-outs, and `replay_role` grants the privileges.
 //! 9. `sequences`: skip the IDs that were issued later.
 //!
-//! `download` fetches objects from the bucket with retries. `tenants` expands wildcards that match
+//! `download` fetches objects from the bucket. `tenants` expands wildcards that match
 //! one schema per tenant, for step 8.
 //!
 //! Throughout, PostgreSQL listens only on a Unix socket. A final rename makes the directory the
@@ -66,7 +66,7 @@ use crate::postgres::jobs::{self, JobContext};
 use crate::postgres::session::redact_error;
 use crate::postgres::volume::{self, Volume};
 use crate::postgres::{binaries, reaper};
-use domicile_api::names::paths;
+use domicile_api::names::{HTTP_PORT, paths};
 use domicile_api::store_backup::RestoreRecord;
 use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::bucket::BackupBucket;
@@ -81,6 +81,7 @@ use domicile_failover::Lsn;
 use domicile_shared::encryption::Keyring;
 use domicile_shared::files::read_bounded;
 use domicile_shared::lsn::format_lsn;
+use domicile_shared::progress::{PROGRESS_PATH, ProgressMeter, Stage};
 
 /// Restores a store's data directory from a backup. Runs as an init container of the first primary.
 #[derive(clap::Args, Clone, Debug)]
@@ -106,6 +107,12 @@ pub struct RestoreArgs {
     /// Run a restore test: the restored data does not become a store's data directory.
     #[arg(long)]
     pub drill: bool,
+    /// Value of shared_buffers during WAL replay.
+    #[arg(long, env = domicile_api::names::env::SHARED_BUFFERS)]
+    pub shared_buffers: Option<String>,
+    /// Address on which to report the progress to the operator.
+    #[arg(long, env = domicile_api::names::env::ADDRESS)]
+    pub address: Option<std::net::IpAddr>,
 }
 
 /// The state file with the restore record, so that a restarted container reports the same result.
@@ -118,6 +125,8 @@ const MAX_ERROR_CHARS: usize = 1000;
 /// Maximum number of tables in each list of the restore record. The record travels in the
 /// container's termination message, which holds 4 KiB.
 const MAX_REPORTED_TABLES: usize = 8;
+/// A restore test fails after this long without progress.
+const TEST_STALL_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Timeout for connections and short statements.
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -128,9 +137,22 @@ pub async fn run(args: RestoreArgs, stop: CancellationToken) -> anyhow::Result<(
     if std::process::id() == 1 {
         tokio::spawn(reaper::run(children.clone()));
     }
-    let restoring = Box::pin(restore(&args, &children));
+    let progress = ProgressMeter::default();
+    if let Some(address) = args.address {
+        let (listener, progress) = (
+            tokio::net::TcpListener::bind((address, HTTP_PORT)).await?,
+            progress.clone(),
+        );
+        let route = axum::routing::get(async move || axum::Json(progress.get()));
+        tokio::spawn(domicile_shared::http::serve_routes(
+            listener,
+            axum::Router::new().route(PROGRESS_PATH, route),
+        ));
+    }
+    let restoring = Box::pin(restore(&args, &children, &progress));
     let result = tokio::select! {
         result = restoring => result,
+        () = progress.wait_for_stall(TEST_STALL_TIMEOUT), if args.drill => Err(anyhow!("the restore made no progress for 24 hours")),
         () = stop.cancelled() => Err(anyhow!("the restore was interrupted by a shutdown signal and will start over")),
     };
     let report = match &result {
@@ -146,6 +168,7 @@ pub async fn run(args: RestoreArgs, stop: CancellationToken) -> anyhow::Result<(
 async fn restore(
     args: &RestoreArgs,
     children: &reaper::ChildRegistry,
+    progress: &ProgressMeter,
 ) -> anyhow::Result<RestoreRecord> {
     let volume = Volume::open(&args.volume)?;
     let (mounted, request) = read_request(&args.restore)?;
@@ -160,6 +183,13 @@ async fn restore(
     let history = read_history(&args.restore)?;
     jobs::remove_leftovers(&args.volume).await?;
     let started = Instant::now();
+    // Later requests wait for an unavailable bucket, which would hide a wrong endpoint.
+    let bucket = BackupBucket::open(&mounted.destination, &mounted.credentials)
+        .context("failed to open the bucket")?;
+    bucket
+        .list_dirs("")
+        .await
+        .context("failed to read the backups")?;
     provenance::ensure_no_newer_backups(&mounted, &request).await?;
     let selected = select_restorable_backup(&mounted, &keys, request.recovery_target).await?;
     check_database_matches(&selected.lineage, &request)?;
@@ -187,6 +217,7 @@ async fn restore(
         volume_root: args.volume.clone(),
         run_dir: args.run_dir.clone(),
         children: children.clone(),
+        progress: progress.clone(),
     };
     info!(backup = selected.base_backup.id, "restoring base backup");
     let context = RestoreContext {
@@ -194,7 +225,21 @@ async fn restore(
         volume: &volume,
         mounted: &mounted,
         keys: &keys,
+        shared_buffers: args.shared_buffers.as_deref(),
     };
+    context.check_free_space(selected.base_backup.unpacked_bytes)?;
+    let is_outdated = request.recovery_target != RecoveryTarget::Latest
+        && ledgers::source_had_ledgers(&mounted, &selected).await?;
+    let mut latest_ledgers = None;
+    if let Some(mounted) = family
+        .ledger_folder
+        .as_ref()
+        .or(is_outdated.then_some(&mounted))
+    {
+        let context = RestoreContext { mounted, ..context };
+        latest_ledgers =
+            Some(Box::pin(ledgers::dump_latest(&context, &selected, &request.database)).await?);
+    }
     let (mut server, fetch_time) = context
         .restore_into(
             &selected,
@@ -217,24 +262,11 @@ async fn restore(
         request: &request,
         is_restore_test: args.drill,
     };
-    let is_outdated = request.recovery_target != RecoveryTarget::Latest
-        && !args.drill
-        && ledgers::source_had_ledgers(&mounted, &selected).await?;
-    let mut latest_values = Vec::new();
-    if let Some(mounted) = family
-        .ledger_folder
-        .as_ref()
-        .or(is_outdated.then_some(&mounted))
-    {
-        let context = RestoreContext { mounted, ..context };
-        latest_values = Box::pin(ledgers::replace_with_latest(
-            &context,
-            &selected,
-            &server,
-            &request.database,
-        ))
-        .await?;
-    }
+    progress.record(Stage::ErasureReplay, 0, 0);
+    let latest_values = match latest_ledgers {
+        Some(ledgers) => Box::pin(ledgers.restore(&tools, &server)).await?,
+        None => Vec::new(),
+    };
     ledgers::mark_all_incomplete(&server).await?;
     let mut journals = journals::read_journals(&mounted, &selected).await?;
     journals.extend(unarchived.into_iter().chain(family.journals));
@@ -349,8 +381,8 @@ async fn select_restorable_backup(
         }
         let gap_time = selected
             .wal
-            .last_write_time_before(from)
-            .map(|at| {
+            .contiguous_end(selected.base_backup.start)
+            .map(|(_, at)| {
                 at.strftime(" (approximately %Y-%m-%d %H:%M:%S UTC)")
                     .to_string()
             })
@@ -442,6 +474,7 @@ struct RestoreContext<'a> {
     /// The backup location and its credentials, from the mounted Secret.
     mounted: &'a BackupSecret,
     keys: &'a Arc<Keyring>,
+    shared_buffers: Option<&'a str>,
 }
 
 impl RestoreContext<'_> {
@@ -471,9 +504,19 @@ impl RestoreContext<'_> {
             wal: selected.wal.clone(),
             segment_bytes: selected.lineage.segment_bytes,
             keys: self.keys.clone(),
+            range: selected.base_backup.start..selected.wal.end().map_or(0, |(end, _)| end),
+            progress: self.tools.progress.clone(),
         };
         let run_dir = self.tools.run_dir.join(name);
-        let server = recovery::recover(self.tools, pgdata, &run_dir, wal_source, target).await?;
+        let server = recovery::recover(
+            self.tools,
+            pgdata,
+            &run_dir,
+            wal_source,
+            target,
+            self.shared_buffers,
+        )
+        .await?;
         if server.ended_early
             && let Some((from, to)) = selected.gap
             && is_after_gap(target, from, server.last_commit)
@@ -532,7 +575,7 @@ fn is_after_gap(target: RecoveryTarget, gap_start: Lsn, last_commit: Option<Time
 fn open_lineage(mounted: &BackupSecret, dir: &str) -> anyhow::Result<BackupBucket> {
     let bucket = BackupBucket::open(&mounted.destination, &mounted.credentials)
         .context("failed to open the bucket")?;
-    Ok(bucket.with_subdir(dir))
+    Ok(bucket.with_subdir(dir).with_retries())
 }
 
 fn read_request(dir: &Path) -> anyhow::Result<(BackupSecret, RestoreRequest)> {

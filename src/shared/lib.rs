@@ -10,6 +10,7 @@
 //! - [`log_format`]: the JSON log format
 //! - [`lsn`]: the text form of WAL positions
 //! - [`postgres`]: connections to the primary of a PostgreSQL cluster
+//! - [`progress`]: the progress of long copies
 //! - [`root_cas`]: the CAs that are trusted by default
 //! - [`target_error`]: errors of external systems, without personal data
 //! - [`telemetry`]: logging setup and metrics responses
@@ -31,6 +32,7 @@ pub mod http;
 pub mod log_format;
 pub mod lsn;
 pub mod postgres;
+pub mod progress;
 pub mod root_cas;
 pub mod target_error;
 pub mod telemetry;

@@ -8,7 +8,7 @@ use domicile::api::store_backup::{BackupStatus, WantedBackup};
 use domicile::backup::bucket::BackupBucket;
 use domicile::backup::erasure_journal::{ErasureJournalEntry, JournalBatch, JournalRow};
 use domicile::backup::layout::{self, WalObject, parse_segment_name};
-use domicile::backup::wal_index::WalIndex;
+use domicile::backup::wal_summary::WalSummary;
 use domicile::shared::encryption::KeyPair;
 use domicile::shared::lsn::parse_lsn;
 use tokio::process::Command;
@@ -56,9 +56,9 @@ pub async fn wait_for_lineage(minio: &Minio) -> BackupBucket {
     minio.bucket(STORE_PREFIX).with_subdir(&prefixes[0])
 }
 
-pub async fn archived_wal(lineage: &BackupBucket) -> WalIndex {
+pub async fn archived_wal(lineage: &BackupBucket) -> WalSummary {
     let objects = lineage.list("wal/", "").await.unwrap_or_default();
-    WalIndex::new(&objects, WAL_SEGMENT_BYTES)
+    WalSummary::from_objects(&objects, WAL_SEGMENT_BYTES)
 }
 
 /// Waits until the archive has all WAL written so far. Segments are uploaded in parallel, so the last one may arrive before others.
@@ -83,7 +83,7 @@ pub async fn archive_gap(lineage: &BackupBucket) -> Option<(u64, u64)> {
     let (_, first) = files
         .filter_map(|o| parse_segment_name(&o.file, WAL_SEGMENT_BYTES))
         .min()?;
-    WalIndex::new(&objects, WAL_SEGMENT_BYTES).first_gap(first * WAL_SEGMENT_BYTES)
+    WalSummary::from_objects(&objects, WAL_SEGMENT_BYTES).first_gap(first * WAL_SEGMENT_BYTES)
 }
 
 pub fn request_backup(fixture: &Fixture, id: &str, instance: &str) {

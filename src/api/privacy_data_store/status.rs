@@ -593,6 +593,11 @@ pub struct InstanceStatus {
     #[x_kube(merge_strategy = MapMerge::Atomic)]
     pub failed_backup: Option<FailedBackup>,
 
+    /// Progress of the base backup that the instance is taking, with the estimated time remaining. Reported by the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 128))]
+    pub backup_progress: Option<String>,
+
     /// True if the instance has the public key for the erasure journal, from which a restore re-applies erasures. An instance of a
     /// multi-cluster store with backups needs the key to become eligible for promotion. Reported by the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -14,12 +14,12 @@ use futures::StreamExt as _;
 use jiff::Timestamp;
 use nix::fcntl::{FcntlArg, fcntl};
 use rustix::process::{Pid, setpriority_process};
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{ArchiveArgs, STATEMENT_TIMEOUT, lineage, memory, parse_reported_lsn};
 use crate::postgres::session::Session;
-use crate::postgres::{binaries, postmaster};
+use crate::postgres::{binaries, jobs, postmaster};
 use domicile_api::names;
 use domicile_backup::base_backup::BaseBackup;
 use domicile_backup::bucket::BackupBucket;
@@ -27,15 +27,16 @@ use domicile_backup::layout::{
     BACKUP_METADATA_FILE, base_backup_chunk_path, base_backup_dir, key_suffix,
 };
 use domicile_backup::mounted_secret::BackupSecret;
-use domicile_backup::wal_summary::WalSummary;
+use domicile_backup::wal_listing::WalListing;
 use domicile_backup::{codec, retention};
 use domicile_shared::backoff::Backoff;
 use domicile_shared::encryption::encrypting_writer;
 use domicile_shared::files;
 use domicile_shared::postgres::pinned::REPLICATION_OPTIONS;
+use domicile_shared::progress::ProgressMeter;
 
 /// Number of chunks that are uploaded concurrently.
-const UPLOAD_CONCURRENCY: usize = 2;
+const UPLOAD_CONCURRENCY: usize = 4;
 /// Nice value for reading and compressing. Under CPU contention, the backup gets a tenth of the
 /// share of a PostgreSQL process.
 const NICENESS: i32 = postmaster::NICENESS + 10;
@@ -66,17 +67,20 @@ pub async fn take_base_backup(
     args: ArchiveArgs,
     destination: BackupSecret,
     id: String,
+    progress: ProgressMeter,
 ) -> anyhow::Result<()> {
-    Box::pin(try_take_base_backup(&args, &destination, &id)).await
+    Box::pin(try_take_base_backup(&args, &destination, &id, progress)).await
 }
 
 async fn try_take_base_backup(
     args: &ArchiveArgs,
     destination: &BackupSecret,
     id: &str,
+    progress: ProgressMeter,
 ) -> anyhow::Result<()> {
     let session = Session::connect(&args.run_dir, args.port, "postgres", STATEMENT_TIMEOUT).await?;
-    let store_bucket = BackupBucket::open(&destination.destination, &destination.credentials)?;
+    let store_bucket =
+        BackupBucket::open(&destination.destination, &destination.credentials)?.with_retries();
     let lineage_dir = wait_for_lineage(&store_bucket, &destination.destination.store_uid).await?;
     let bucket = store_bucket.with_subdir(&lineage_dir);
     let manifest_key = format!("{}{BACKUP_METADATA_FILE}", base_backup_dir(id));
@@ -92,7 +96,7 @@ async fn try_take_base_backup(
     let recipient = destination.recipient(&retention::format_day(started_at));
     let recipient =
         recipient.ok_or_else(|| anyhow::anyhow!("no backup encryption key is available yet"))?;
-    let uploaded = upload_backup(args, &bucket, id, recipient).await?;
+    let uploaded = upload_backup(args, &bucket, id, recipient, progress).await?;
     let end = lineage::query_wal_end(&session).await?;
     let wait_started_at = Instant::now();
     let sql = "SELECT bytes_per_wal_segment::bigint FROM pg_control_init()";
@@ -146,10 +150,16 @@ async fn upload_backup(
     bucket: &BackupBucket,
     id: &str,
     recipient: &str,
+    progress: ProgressMeter,
 ) -> anyhow::Result<UploadSummary> {
     let mut command = binaries::command(&args.bin, "pg_basebackup");
     command
-        .args(["--pgdata=-", "--format=tar", "--wal-method=none"])
+        .args([
+            "--pgdata=-",
+            "--format=tar",
+            "--wal-method=none",
+            "--progress",
+        ])
         .args(["--checkpoint=fast", "--no-password", "--username=postgres"])
         .arg(format!("--host={}", args.run_dir.display()))
         .arg(format!("--port={}", args.port))
@@ -171,7 +181,12 @@ async fn upload_backup(
     let stderr = tokio::spawn(async move {
         let mut text = String::new();
         if let Some(stderr) = stderr {
-            let _ = stderr.take(1 << 16).read_to_string(&mut text).await;
+            let mut lines = BufReader::new(stderr).lines();
+            while let Ok(Some(line)) = lines.next_line().await {
+                if !jobs::record_backup_progress(&line, &progress) && text.len() < 1 << 16 {
+                    text.extend([&line, "\n"]);
+                }
+            }
         }
         text
     });
@@ -196,7 +211,7 @@ async fn upload_backup(
         let length = chunk.len();
         bucket.put(&name, chunk).await.map(|()| length)
     });
-    let mut uploads = Box::pin(uploads.buffered(UPLOAD_CONCURRENCY));
+    let mut uploads = Box::pin(uploads.buffer_unordered(UPLOAD_CONCURRENCY));
     while let Some(length) = uploads.next().await {
         count += 1;
         bytes += length? as u64;
@@ -252,6 +267,7 @@ fn compress_and_encrypt(
     let mut stdout = std::fs::File::from(stdout);
     let encryptor = encrypting_writer(recipient, ChunkWriter::new(chunks_tx))?;
     let mut compressor = zstd::stream::write::Encoder::new(encryptor, codec::COMPRESSION_LEVEL)?;
+    compressor.multithread(memory::compression_threads())?;
     let (mut total_bytes, mut prefix) = (0, Vec::with_capacity(LABEL_PREFIX_BYTES));
     let mut buffer = vec![0; 256 << 10];
     loop {
@@ -336,29 +352,21 @@ async fn wait_for_archived_wal(
     end: u64,
     segment_bytes: u64,
 ) -> anyhow::Result<()> {
-    let (mut summary, mut last_key) = (WalSummary::new(segment_bytes), String::new());
     let archived = async {
         let mut backoff = WAL_POLL_BACKOFF;
+        let list = || WalListing::read_from(bucket, segment_bytes, start);
+        let mut listing = list().await?;
         loop {
-            // List only new objects, because a lineage (one unforked WAL history) can have many
-            // thousands.
-            let after = last_key.clone();
-            let mut pages = bucket.list_pages("wal/", &after);
-            while let Some(page) = pages.next_page().await? {
-                for object in page {
-                    summary.add(&object);
-                    last_key = object.name;
-                }
-            }
-            let reached_end = summary.end().is_some_and(|(at, _)| at >= end);
-            match summary.first_gap(start) {
-                None if reached_end => return anyhow::Ok(()),
-                None => {}
-                // Segments are uploaded concurrently and can arrive out of order, so list from the
-                // start again.
-                Some(_) => (summary, last_key) = (WalSummary::new(segment_bytes), String::new()),
+            let has_gap = listing.summary.first_gap(start).is_some();
+            if !has_gap && listing.summary.end().is_some_and(|(at, _)| at >= end) {
+                return anyhow::Ok(());
             }
             backoff.wait().await;
+            if has_gap {
+                listing = list().await?;
+            } else {
+                listing.read_new(bucket).await?;
+            }
         }
     };
     tokio::time::timeout(WAL_ARCHIVE_TIMEOUT, archived)

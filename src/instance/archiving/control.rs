@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use domicile_coordination::backup::InstanceSettings;
 use domicile_failover::EraHistory;
 use domicile_shared::files;
+use domicile_shared::progress::Progress;
 use serde::{Deserialize, Serialize};
 
 /// The manager's instructions to the archiver (`orders.json`).
@@ -54,6 +55,8 @@ pub struct ArchiverStatus {
     pub error: Option<String>,
     /// The status of the requested base backup.
     pub base: Option<BaseBackupStatus>,
+    /// The progress of the running base backup.
+    pub progress: Option<Progress>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

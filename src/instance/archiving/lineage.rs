@@ -25,7 +25,7 @@ use domicile_backup::layout::{
     self, LINEAGE_FILE, LineageMetadata, MANUAL_RESTORE_SCRIPT, README_FILE,
 };
 use domicile_backup::mounted_secret::BackupSecret;
-use domicile_backup::wal_summary::WalSummary;
+use domicile_backup::wal_listing::WalListing;
 use domicile_failover::EraHistory;
 
 /// Size limit for reading `line.json`.
@@ -166,7 +166,9 @@ pub async fn find_or_create(
             owner: local.metadata.owner.clone(),
             ..stored.unwrap_or_else(|| local.metadata.clone())
         };
-        let archived = list_archived_wal(&lineage, local.metadata.segment_bytes).await?;
+        let archived = WalListing::read_tail(&lineage, local.metadata.segment_bytes)
+            .await?
+            .summary;
         match (archived.latest_timeline_and_term(), archived.end()) {
             (Some((timeline, term)), Some((end, _)))
                 if same_system && local.continues_from(timeline, end, term) =>
@@ -220,23 +222,6 @@ async fn write_metadata(
         .put(LINEAGE_FILE, serde_json::to_vec_pretty(metadata)?)
         .await?;
     Ok(())
-}
-
-/// Lists the lineage's WAL objects and returns the range that they cover.
-async fn list_archived_wal(
-    lineage: &BackupBucket,
-    segment_bytes: u64,
-) -> anyhow::Result<WalSummary> {
-    let (mut archived, mut pages) = (
-        WalSummary::new(segment_bytes),
-        lineage.list_pages("wal/", ""),
-    );
-    while let Some(page) = pages.next_page().await? {
-        for object in &page {
-            archived.add(object);
-        }
-    }
-    Ok(archived)
 }
 
 /// Returns the received LSN on a standby, or the flush LSN on a primary.

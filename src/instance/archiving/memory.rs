@@ -11,7 +11,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
 const CGROUP_DIR: &str = "/sys/fs/cgroup";
-/// Maximum size of a base backup chunk. Five chunks are in memory at a time.
+/// Maximum size of a base backup chunk. Seven chunks are in memory at a time.
 const MAX_CHUNK_BYTES: u64 = 16 << 20;
 /// Minimum chunk size, because each chunk becomes an object.
 const MIN_CHUNK_BYTES: u64 = 2 << 20;
@@ -57,6 +57,18 @@ fn prefer_as_oom_victim(cgroup_dir: &Path, score_path: &Path) {
 /// Returns the size of a base backup chunk for this container, in bytes.
 pub fn chunk_size() -> usize {
     chunk_size_for_limit(container_memory_limit(Path::new(CGROUP_DIR)))
+}
+
+/// Returns the number of zstd worker threads, each of which needs about 8 MiB. With 0, the calling
+/// thread compresses.
+pub fn compression_threads() -> u32 {
+    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+    let affordable =
+        container_memory_limit(Path::new(CGROUP_DIR)).unwrap_or(u64::MAX) / (512 << 20);
+    u32::try_from(cores.min(affordable).min(4))
+        .ok()
+        .filter(|threads| *threads > 1)
+        .unwrap_or(0)
 }
 
 /// Returns 1/64 of the memory limit, clamped to the allowed chunk sizes.

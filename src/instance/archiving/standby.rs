@@ -10,7 +10,7 @@ use super::{lineage, slot};
 use crate::postgres::session::Session;
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::mounted_secret::BackupSecret;
-use domicile_backup::wal_summary::WalSummary;
+use domicile_backup::wal_listing::WalListing;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -19,9 +19,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(15);
 #[derive(Default)]
 pub struct ArchiveTracker {
     last_poll_at: Option<Instant>,
-    /// The bucket directory of the current backup lineage (one unforked WAL history), and the name
-    /// of the last object that was listed in it.
-    cursor: Option<(String, String)>,
+    /// The bucket directory of the current backup lineage (one unforked WAL history), and the end
+    /// of its archive.
+    listing: Option<(String, WalListing)>,
     archived_lsn: u64,
 }
 
@@ -50,31 +50,22 @@ impl ArchiveTracker {
         else {
             return Ok(());
         };
-        let after = match &self.cursor {
-            Some((cursor_dir, last_key)) if *cursor_dir == lineage_dir => last_key.clone(),
-            _ => String::new(),
-        };
-        let (mut extent, mut last_key) = (WalSummary::new(bytes), after.clone());
         let lineage = store_bucket.with_subdir(&lineage_dir);
-        let mut pages = lineage.list_pages("wal/", &after);
-        while let Some(page) = pages.next_page().await? {
-            for object in page {
-                extent.add(&object);
-                last_key = object.name;
+        let listing = match self.listing.take() {
+            Some((dir, mut listing)) if dir == lineage_dir => {
+                listing.read_new(&lineage).await?;
+                if listing.summary.first_gap(self.archived_lsn).is_some() {
+                    // The missing segments may have arrived since, so start a new listing next time.
+                    return Ok(());
+                }
+                listing
             }
-        }
-        let end = if after.is_empty() {
-            extent.resume_lsn()
-        } else if extent.first_gap(self.archived_lsn).is_some() {
-            // The missing segments may have arrived since, but sort before the cursor. List from
-            // the start next time.
-            self.cursor = None;
-            return Ok(());
-        } else {
-            extent.end().map(|(end, _)| end)
+            _ => WalListing::read_tail(&lineage, bytes).await?,
         };
-        self.archived_lsn = self.archived_lsn.max(end.unwrap_or(0));
-        self.cursor = Some((lineage_dir, last_key));
+        self.archived_lsn = self
+            .archived_lsn
+            .max(listing.summary.resume_lsn().unwrap_or(0));
+        self.listing = Some((lineage_dir, listing));
         slot::advance(session, self.archived_lsn).await
     }
 }

@@ -22,7 +22,7 @@ use domicile_backup::bucket::BackupBucket;
 use domicile_backup::layout::{WalObject, parse_segment_name, segment_name};
 use domicile_backup::mounted_secret::BackupSecret;
 #[cfg(doc)]
-use domicile_backup::wal_index::WalIndex;
+use domicile_backup::wal_summary::WalSummary;
 use domicile_backup::{codec, retention};
 use domicile_shared::lsn::format_lsn;
 
@@ -135,7 +135,7 @@ impl WalUploader {
             match result {
                 Ok(start_lsn) => uploaded_to = start_lsn + segment_bytes,
                 // Stop here: when the next uploader resumes, it detects a missing segment only
-                // among the last few ([`WalIndex::resume_lsn`]).
+                // among the last few ([`WalSummary::resume_lsn`]).
                 Err(error) => {
                     failed = Some(error);
                     break;

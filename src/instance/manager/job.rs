@@ -11,6 +11,7 @@ use tracing::info;
 use super::Manager;
 use super::rebuild::{REWIND_JOB, is_rewound};
 use crate::agent::AgentInput;
+use domicile_shared::progress::ProgressMeter;
 
 /// A background task and, once it has finished, its result.
 pub(super) struct BackgroundTask<T> {
@@ -44,7 +45,17 @@ pub(super) struct Job {
     /// Shown in the instance's status.
     pub(super) description: String,
     pub(super) started_at: Instant,
+    pub(super) progress: ProgressMeter,
     pub(super) task: BackgroundTask<anyhow::Result<()>>,
+}
+
+impl Job {
+    pub(super) fn status_message(&self) -> String {
+        match self.progress.get() {
+            Some(progress) => format!("{}: {progress}", self.description),
+            None => self.description.clone(),
+        }
+    }
 }
 
 impl Manager {
@@ -61,6 +72,7 @@ impl Manager {
             name,
             description: description.to_owned(),
             started_at: Instant::now(),
+            progress: ProgressMeter::default(),
             task: BackgroundTask::spawn(future),
         });
     }

@@ -159,7 +159,7 @@ impl Manager {
             server: self.postgres.as_ref().map_or(ServerState::Stopped, |p| {
                 ServerState::Running(p.process.mode())
             }),
-            job: self.job.as_ref().map(|j| j.description.clone()),
+            job: self.job.as_ref().map(super::Job::status_message),
             has_certificate: self.secrets.certificate.is_some(),
             has_credentials: self.secrets.credentials.is_some(),
             parameters_validated: self.store_cache.store.as_ref().is_some_and(|s| {

@@ -75,7 +75,12 @@ impl Manager {
         let (Some(source), Some(identifier)) = (source, identifier) else {
             return;
         };
+        let region = |instance: &str| {
+            store_view::instance_status(store, instance).and_then(|entry| entry.region.as_deref())
+        };
+        let progress = job_context.progress.clone();
         let from = CloneSource {
+            is_remote: region(&source.upstream.name) != region(&self.context.config.instance),
             upstream: source.upstream.clone(),
             system_identifier: identifier.to_owned(),
             instance: self.context.config.instance.clone(),
@@ -109,6 +114,9 @@ impl Manager {
                 ))
                 .await
             });
+            if let Some(job) = &mut self.job {
+                job.progress = progress;
+            }
         }
     }
 

@@ -454,6 +454,11 @@ impl Manager {
                 .persistent_error()
                 .map(|message| message.chars().take(MAX_MESSAGE_CHARS).collect()),
             failed_backup: self.archiving.failed_backup(),
+            backup_progress: self
+                .archiving
+                .status
+                .progress
+                .map(|progress| progress.to_string()),
             records_erasures: self.records_erasures().then_some(true),
             signed_by: self.secrets.signed_by.clone(),
             pending_restart: self.needs_restart().then_some(true),

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
+use tokio::io::BufReader;
 use tokio::process::Command;
 use tracing::info;
 
@@ -22,8 +22,9 @@ use super::binaries::{self, PostgresBinaries};
 use super::conninfo::{self, Downstream, Upstream};
 use super::data_directory::VolumeContent;
 use super::reaper::ChildRegistry;
-use super::{data_directory, settings, volume};
+use super::{data_directory, logs, settings, volume};
 use domicile_api::parameters::{LIBRARIES, SUPERUSER_CONNECTIONS};
+use domicile_shared::progress::{ProgressMeter, Stage};
 use domicile_shared::tls;
 
 /// The WAL segment size in MiB.
@@ -43,6 +44,7 @@ pub struct JobContext {
     /// The directory for sockets, keys and configuration files.
     pub run_dir: PathBuf,
     pub children: ChildRegistry,
+    pub progress: ProgressMeter,
 }
 
 /// Creates a new data directory with `initdb`.
@@ -142,6 +144,8 @@ pub struct CloneSource {
     pub timeout_seconds: u32,
     /// How long the job may run without making progress.
     pub stall_timeout: Duration,
+    /// Whether the primary is in another region, so that compression saves time and transfer fees.
+    pub is_remote: bool,
 }
 
 /// Returns the client-side connection settings for the job called `name`.
@@ -176,23 +180,42 @@ pub async fn clone_primary(
         .install_client(&context.run_dir)
         .context("failed to write the replication client certificate")?;
     let conninfo = conninfo::render(&source.upstream, &downstream(context, source, "clone"));
-    let mut command = binaries::command(&context.binaries.dir, "pg_basebackup");
-    command
-        .arg("-D")
-        .arg(&new_dir)
-        .arg("-d")
-        .arg(&conninfo)
-        .args(["--format=plain", "--wal-method=stream", "--checkpoint=fast"])
-        .arg(format!("--slot={}", settings::slot_name(&source.instance)))
-        .args(["--no-password", "--verbose"]);
-    let result = run_tool(
-        command,
-        "pg_basebackup",
-        context,
-        Some(source.stall_timeout),
-        Duration::MAX,
-    )
+    let run = |compression: &str| {
+        let mut command = binaries::command(&context.binaries.dir, "pg_basebackup");
+        command
+            .arg("-D")
+            .arg(&new_dir)
+            .arg("-d")
+            .arg(&conninfo)
+            .args(["--format=plain", "--wal-method=stream", "--checkpoint=fast"])
+            .arg(format!("--slot={}", settings::slot_name(&source.instance)))
+            .args([
+                "--no-password",
+                "--verbose",
+                "--progress",
+                "--compress",
+                compression,
+            ]);
+        Box::pin(run_tool(
+            command,
+            "pg_basebackup",
+            context,
+            Some(source.stall_timeout),
+            Duration::MAX,
+        ))
+    };
+    let mut result = run(if source.is_remote {
+        "server-zstd:1"
+    } else {
+        "none"
+    })
     .await;
+    if result
+        .as_ref()
+        .is_err_and(|error| error.to_string().contains("this build does not support"))
+    {
+        result = run("none").await;
+    }
     // Remove the key, so that no later process can replicate unless the manager allows it.
     let _ = tls::remove_client_key(&context.run_dir);
     result?;
@@ -432,6 +455,43 @@ pub(crate) async fn run_tool(
     stall_timeout: Option<Duration>,
     timeout: Duration,
 ) -> anyhow::Result<()> {
+    let (mut error_line, progress) = (String::new(), &context.progress);
+    let on_line = |line: &str| {
+        if record_backup_progress(line, progress) {
+            return;
+        }
+        info!(target: "postgres", tool = name, "{line}");
+        // Keep the first error, or else the last line, for the failure message.
+        if !error_line.contains("error:") {
+            line.clone_into(&mut error_line);
+        }
+    };
+    let succeeded = watch_tool(command, name, context, stall_timeout, timeout, on_line).await?;
+    anyhow::ensure!(succeeded, "{name} failed: {error_line}");
+    Ok(())
+}
+
+/// Records a line of `pg_basebackup --progress`. Returns false for any other line.
+pub(crate) fn record_backup_progress(line: &str, progress: &ProgressMeter) -> bool {
+    let parse = || {
+        let (done, total) = line.trim_start().split_once(" kB (")?.0.split_once('/')?;
+        done.parse::<u64>().ok().zip(total.parse::<u64>().ok())
+    };
+    parse()
+        .inspect(|(done, total)| progress.record(Stage::Copy, done << 10, total << 10))
+        .is_some()
+}
+
+/// Like [`run_tool`], but passes each line of the tool's stderr to `on_line` instead of logging it.
+/// Returns whether the tool succeeded.
+pub(crate) async fn watch_tool(
+    command: Command,
+    name: &'static str,
+    context: &JobContext,
+    stall_timeout: Option<Duration>,
+    timeout: Duration,
+    mut on_line: impl FnMut(&str),
+) -> anyhow::Result<bool> {
     let mut child = context
         .children
         .spawn(command)
@@ -446,28 +506,34 @@ pub(crate) async fn run_tool(
             let _ = tokio::io::copy(&mut BufReader::new(stdout), &mut tokio::io::sink()).await;
         });
     }
-    let stderr_task = tokio::spawn(async move {
-        let mut error_line = String::new();
-        let Some(stderr) = stderr else {
-            return error_line;
+    let read_stderr = async {
+        let (Some(mut reader), mut line) = (stderr.map(BufReader::new), Vec::new()) else {
+            return;
         };
-        // Tools print only a few lines. Stop reading after 1 MiB, which closes the pipe.
-        let mut lines = BufReader::new(stderr.take(1 << 20)).lines();
-        while let Ok(Some(line)) = lines.next_line().await {
-            let line: String = line.trim().chars().take(300).collect();
-            if line.is_empty() {
-                continue;
-            }
-            info!(target: "postgres", tool = name, "{line}");
-            // Keep the first error, or else the last line, for the failure message.
-            if !error_line.contains("error:") {
-                error_line = line;
+        while let Ok(true) = logs::read_line(&mut reader, &mut line).await {
+            let line: String = String::from_utf8_lossy(&line)
+                .trim()
+                .chars()
+                .take(300)
+                .collect();
+            if !line.is_empty() {
+                on_line(&line);
             }
         }
-        error_line
-    });
+    };
+    let finished = async {
+        let mut read_stderr = std::pin::pin!(read_stderr);
+        tokio::select! {
+                    () = &mut read_stderr => child.wait().await,
+                    status = child.wait() => {
+                        // A child process of the tool may keep the pipe open.
+                        let _ = tokio::time::timeout(Duration::from_secs(2), read_stderr).await;
+                        status
+                    }
+        }
+    };
     let result = tokio::select! {
-        status = child.wait() => status.with_context(|| format!("failed to wait for {name}")),
+        status = finished => status.with_context(|| format!("failed to wait for {name}")),
         () = wait_for_stall(&context.volume_root, io_stats_path.as_deref(), stall_timeout) => {
             Err(anyhow!("{name} was killed after making no progress for {:?}", stall_timeout.unwrap_or_default()))
         }
@@ -477,16 +543,7 @@ pub(crate) async fn run_tool(
     };
     let status = result?;
     group.0 = None;
-    let error_line = tokio::time::timeout(Duration::from_secs(2), stderr_task)
-        .await
-        .ok()
-        .and_then(Result::ok)
-        .unwrap_or_default();
-    if status.success() {
-        Ok(())
-    } else {
-        Err(anyhow!("{name} failed: {error_line}"))
-    }
+    Ok(status.success())
 }
 
 /// Completes when neither the volume's free space nor the process's written bytes have changed for

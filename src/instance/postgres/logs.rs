@@ -317,7 +317,7 @@ impl RateLimiter {
 
 /// Reads one line into `line`, without the newline. Returns `false` at the end of the stream. Bytes
 /// beyond [`MAX_LINE_BYTES`] are read and discarded, which bounds memory use.
-async fn read_line(
+pub(super) async fn read_line(
     reader: &mut (impl tokio::io::AsyncBufRead + Unpin),
     line: &mut Vec<u8>,
 ) -> std::io::Result<bool> {

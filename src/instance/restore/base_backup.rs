@@ -19,6 +19,7 @@ use domicile_backup::base_backup::BaseBackup;
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::layout::base_backup_chunk_path;
 use domicile_shared::encryption::Keyring;
+use domicile_shared::progress::Stage;
 use domicile_shared::tls;
 
 const MAX_CHUNK_BYTES: usize = 64 << 20;
@@ -51,9 +52,16 @@ pub async fn download_and_extract(
         fetch(bucket, &name, MAX_CHUNK_BYTES).await
     });
     let mut chunks = Box::pin(chunks.buffered(FETCH_CONCURRENCY));
+    let mut fetched_bytes = 0;
+    tools.progress.record(Stage::Copy, 0, backup.bytes);
     while let Some(chunk) = chunks.next().await {
+        let chunk = chunk?;
+        fetched_bytes += chunk.len() as u64;
+        tools
+            .progress
+            .record(Stage::Copy, fetched_bytes, backup.bytes);
         // The extraction task has failed, and its error is returned below.
-        if sender.send(chunk?).await.is_err() {
+        if sender.send(chunk).await.is_err() {
             break;
         }
     }

@@ -2,11 +2,11 @@
 //! `rights-*`.
 //!
 //! Requests that were submitted after the recovery target, and the records of what was erased, must
-//! not be lost. A temporary second copy of the backup is therefore recovered to the end of the WAL,
-//! and its ledgers replace the older ones. A restored PostgreSQL cluster never keeps an outdated
-//! ledger.
+//! not be lost. A temporary copy of the backup is therefore recovered to the end of the WAL,
+//! and its ledgers replace the older ones. That copy is deleted before the main one is extracted,
+//! so the volume needs room for only one.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -77,16 +77,43 @@ pub async fn mark_all_incomplete(server: &RecoveredPostgres) -> anyhow::Result<(
     Ok(())
 }
 
-/// Replaces the ledgers on the `restored` server with their latest state in the folder of `context`.
-/// Returns the last values that the sequences of the application `database` had in that state.
-pub async fn replace_with_latest(
+/// The dumps of the ledgers in their latest state.
+pub struct LatestLedgers {
+    dir: PathBuf,
+    workflows: Vec<String>,
+    /// The last values of the application database's sequences in that state.
+    issued: Vec<IssuedValue>,
+}
+
+impl LatestLedgers {
+    /// Replaces the ledgers on the `restored` server, and returns the sequences' values.
+    pub async fn restore(
+        self,
+        tools: &JobContext,
+        restored: &RecoveredPostgres,
+    ) -> anyhow::Result<Vec<IssuedValue>> {
+        for workflow in &self.workflows {
+            restore_ledger(tools, restored, workflow, &self.dir.join(workflow)).await?;
+            info!(
+                workflow,
+                "restored the workflow's ledger (its database of privacy requests) to the latest archived state"
+            );
+        }
+        tokio::fs::remove_dir_all(&self.dir)
+            .await
+            .context("failed to remove the dumps of the ledgers")?;
+        Ok(self.issued)
+    }
+}
+
+/// Dumps the latest state of the ledgers in the folder of `context`.
+pub async fn dump_latest(
     context: &RestoreContext<'_>,
     selected: &SelectedBackup,
-    restored: &RecoveredPostgres,
     database: &str,
-) -> anyhow::Result<Vec<IssuedValue>> {
+) -> anyhow::Result<LatestLedgers> {
     info!(
-        "restoring a temporary second copy of the database with all archived WAL, to recover the privacy requests that were submitted \
+        "restoring a temporary copy of the database with all archived WAL, to recover the privacy requests that were submitted \
          after the recovery target"
     );
     // Ignore the lineages of a later store with the same name.
@@ -98,26 +125,26 @@ pub async fn replace_with_latest(
         system_identifier,
     )
     .await?;
-    let dir = context.volume.root().join(OLD_DATA_DIR);
+    let (dir, pgdata) = (
+        context.volume.root().join(OLD_DATA_DIR),
+        context.volume.staging_dir(),
+    );
     let (mut temporary, _) = context
-        .restore_into(&latest, RecoveryTarget::Latest, &dir, "ledgers")
+        .restore_into(&latest, RecoveryTarget::Latest, &pgdata, "ledgers")
         .await
         .context(
-            "failed to restore the temporary second copy of the database, from which the latest \
+            "failed to restore the temporary copy of the database, from which the latest \
              state of privacy requests is recovered",
         )?;
     let (databases, prefix) = (list_databases(&temporary).await?, rights::database(""));
-    for workflow in databases
-        .iter()
-        .filter_map(|name| name.strip_prefix(&prefix))
-    {
-        let file = dir.join("ledger.dump");
-        dump_ledger(context.tools, &temporary, workflow, &file).await?;
-        restore_ledger(context.tools, restored, workflow, &file).await?;
-        info!(
-            workflow,
-            "restored the workflow's ledger (its database of privacy requests) to the latest archived state"
-        );
+    let workflows = Vec::from_iter(
+        databases
+            .iter()
+            .filter_map(|name| Some(name.strip_prefix(&prefix)?.to_owned())),
+    );
+    domicile_shared::tls::create_private_dir(&dir)?;
+    for workflow in &workflows {
+        dump_ledger(context.tools, &temporary, workflow, &dir.join(workflow)).await?;
     }
     let issued = async {
         read_sequences(
@@ -128,12 +155,14 @@ pub async fn replace_with_latest(
     // The restore may be due to the loss of that database.
     let issued = Box::pin(issued).await.unwrap_or_default();
     temporary.stop().await?;
-    tokio::task::spawn_blocking(move || std::fs::remove_dir_all(dir))
+    tokio::fs::remove_dir_all(pgdata)
         .await
-        .map_err(std::io::Error::other)
-        .and_then(|result| result)
-        .context("failed to remove the temporary second copy of the database")?;
-    Ok(issued)
+        .context("failed to remove the temporary copy of the database")?;
+    Ok(LatestLedgers {
+        dir,
+        workflows,
+        issued,
+    })
 }
 
 async fn dump_ledger(

@@ -12,6 +12,7 @@ use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::layout::{self, LINEAGE_FILE, LineageMetadata};
 use domicile_backup::mounted_secret::BackupSecret;
 use domicile_backup::restore_request::{RestoreOrigin, RestoreRequest};
+use domicile_backup::wal_listing::WalListing;
 use domicile_shared::files;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -173,19 +174,18 @@ async fn last_archive_time(
         let lineage = download::fetch_optional(&bucket, LINEAGE_FILE, MAX_METADATA_BYTES).await?;
         let lineage =
             lineage.and_then(|lineage| serde_json::from_slice::<LineageMetadata>(&lineage).ok());
-        if lineage.is_none_or(|lineage| lineage.restored.as_ref() != Some(requested)) {
+        let Some(lineage) = lineage.filter(|lineage| lineage.restored.as_ref() == Some(requested))
+        else {
             continue;
-        }
+        };
         let backups = selection::list_completed_backups(&bucket).await?;
         if backups.is_empty() {
             continue;
         }
-        let wal_objects = bucket.list("wal/", "").await.context(READ_FAILED)?;
-        last_archived = wal_objects
-            .iter()
-            .map(|object| object.last_modified)
-            .max()
-            .max(last_archived);
+        let tail = WalListing::read_tail(&bucket, lineage.segment_bytes)
+            .await
+            .context(READ_FAILED)?;
+        last_archived = tail.summary.end().map(|(_, at)| at).max(last_archived);
     }
     Ok(last_archived)
 }

@@ -18,7 +18,7 @@ use tracing::info;
 use super::SQL_TIMEOUT;
 use super::wal_server::{WalServer, WalSource};
 use crate::postgres::hba;
-use crate::postgres::jobs::JobContext;
+use crate::postgres::jobs::{JobContext, validate_parameters};
 use crate::postgres::logs::LogEvents;
 use crate::postgres::postmaster::{self, Postmaster, RunMode, ShutdownMode};
 use crate::postgres::session::{LocalConnection, PostgresSocket};
@@ -63,6 +63,7 @@ pub async fn recover(
     run_dir: &Path,
     source: WalSource,
     recovery_target: RecoveryTarget,
+    shared_buffers: Option<&str>,
 ) -> anyhow::Result<RecoveredPostgres> {
     Box::pin(run_recovery(
         tools,
@@ -70,6 +71,7 @@ pub async fn recover(
         run_dir,
         source,
         recovery_target,
+        shared_buffers,
     ))
     .await
     .context("WAL recovery failed")
@@ -81,6 +83,7 @@ async fn run_recovery(
     run_dir: &Path,
     source: WalSource,
     recovery_target: RecoveryTarget,
+    shared_buffers: Option<&str>,
 ) -> anyhow::Result<RecoveredPostgres> {
     tls::create_private_dir(&run_dir.join("conf"))?;
     let saved_auto_conf = files::read_bounded(&pgdata.join(AUTO_CONF_FILE), 1 << 20)?;
@@ -99,11 +102,18 @@ async fn run_recovery(
     let read_minimums = || binaries::control_settings(&tools.binaries, pgdata, &tools.children);
     let mut minimums = read_minimums().await?;
     let mut ended_early = false;
+    let requested = shared_buffers.map(|value| ("shared_buffers".to_owned(), value.to_owned()));
+    let parameters = validate_parameters(tools, requested.into_iter().collect())
+        .await
+        .accepted;
     let postmaster = loop {
         let target = (!ended_early).then_some(recovery_target);
         let mut conf = render_config(run_dir, &wal_server.restore_command(), timeline, target);
         for (name, value) in settings::raised_parameters(&BTreeMap::new(), &minimums) {
             let _ = writeln!(conf, "{name} = {value}");
+        }
+        for (name, value) in &parameters {
+            let _ = writeln!(conf, "{name} = {}", settings::quote(value));
         }
         write_auth_config(run_dir)?;
         files::replace(

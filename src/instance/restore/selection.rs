@@ -20,7 +20,8 @@ use domicile_backup::base_backup::{self, BaseBackup, RecoveryTarget};
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::layout::{self, LINEAGE_FILE, LineageMetadata, key_suffix};
 use domicile_backup::mounted_secret::BackupSecret;
-use domicile_backup::wal_index::WalIndex;
+use domicile_backup::wal_listing::WalListing;
+use domicile_backup::wal_summary::WalSummary;
 use domicile_failover::Lsn;
 use domicile_shared::encryption::Keyring;
 
@@ -38,7 +39,7 @@ pub struct SelectedBackup {
     /// The lineage's metadata.
     pub lineage: LineageMetadata,
     /// The lineage's archived WAL.
-    pub wal: WalIndex,
+    pub wal: WalSummary,
     /// The start and end LSN of the first gap in the WAL after the start of the base backup.
     pub gap: Option<(Lsn, Lsn)>,
     pub base_backup: BaseBackup,
@@ -53,7 +54,7 @@ pub struct SelectedBackup {
 struct LineageContents {
     dir: String,
     metadata: LineageMetadata,
-    wal: WalIndex,
+    wal: WalSummary,
     /// The usable base backups.
     backups: Vec<BaseBackup>,
 }
@@ -63,7 +64,7 @@ impl LineageContents {
     /// timestamps are the fallback. They are ignored if the bucket is a copy (`copied`), because
     /// copying resets them.
     fn started_at(&self, copied: bool) -> Option<Timestamp> {
-        let first_wal_time = || self.wal.first_write_time().filter(|_| !copied);
+        let first_wal_time = || self.wal.oldest_write_time(0).filter(|_| !copied);
         self.metadata.begun_at.or_else(first_wal_time)
     }
 
@@ -71,7 +72,7 @@ impl LineageContents {
     /// the first WAL object is older than the end of the first base backup. In a copy, it is newer.
     fn is_copied(&self) -> bool {
         let first_backup = self.backups.iter().map(|backup| backup.finished_at).min();
-        let first_wal = self.wal.first_write_time();
+        let first_wal = self.wal.oldest_write_time(0);
         first_backup
             .zip(first_wal)
             .is_some_and(|(first_backup, first_wal)| {
@@ -121,13 +122,11 @@ pub async fn select_backup(
         if system_identifier.is_some_and(|identifier| identifier != metadata.system_identifier) {
             continue;
         }
-        let wal = bucket.list("wal/", "").await.context(READ_FAILED)?;
-        let wal = WalIndex::new(&wal, metadata.segment_bytes);
         let mut backups = list_completed_backups(&bucket).await?;
-        backups.retain(|backup| has_required_wal(backup, &wal));
         let usable_count = backups.len();
         backups.retain(is_decryptable);
         undecryptable += usable_count - backups.len();
+        let wal = list_needed_wal(&bucket, metadata.segment_bytes, &mut backups, target).await?;
         lineages.push(LineageContents {
             dir,
             metadata,
@@ -181,6 +180,29 @@ pub async fn select_backup(
         wal: lineage.wal,
         base_backup: backup,
     })
+}
+
+/// Lists the WAL from the base backup for `target` on, and removes backups that turn out to lack WAL.
+async fn list_needed_wal(
+    bucket: &BackupBucket,
+    segment_bytes: u64,
+    backups: &mut Vec<BaseBackup>,
+    target: RecoveryTarget,
+) -> anyhow::Result<WalSummary> {
+    loop {
+        let start =
+            base_backup::select_base_backup(backups, target).map_or(0, |backup| backup.start);
+        let wal = WalListing::read_from(bucket, segment_bytes, start)
+            .await
+            .context(READ_FAILED)?
+            .summary;
+        backups.retain(|backup| backup.start < start || has_required_wal(backup, &wal));
+        if base_backup::select_base_backup(backups, target)
+            .is_none_or(|backup| backup.start >= start)
+        {
+            return Ok(wal);
+        }
+    }
 }
 
 /// Returns an error message if the bucket holds backups of several stores that used the same name
@@ -248,20 +270,22 @@ fn next_lineage_start(
 
 /// Returns the completed base backups of a lineage.
 pub async fn list_completed_backups(bucket: &BackupBucket) -> anyhow::Result<Vec<BaseBackup>> {
-    let objects = bucket.list("base/", "").await.context(READ_FAILED)?;
-    let marker_names = objects
-        .into_iter()
-        .map(|object| object.name)
-        .filter(|name| name.ends_with(&format!("/{}", layout::BACKUP_METADATA_FILE)));
-    let fetches = futures::stream::iter(marker_names).map(|name| async move {
-        let bytes = super::download::fetch(bucket, &name, MAX_METADATA_BYTES).await?;
-        serde_json::from_slice(&bytes).with_context(|| format!("failed to parse {name}"))
+    let dirs = bucket.list_dirs("base/").await.context(READ_FAILED)?;
+    let fetches = futures::stream::iter(dirs).map(|dir| async move {
+        let name = format!("base/{dir}{}", layout::BACKUP_METADATA_FILE);
+        let bytes = super::download::fetch_optional(bucket, &name, MAX_METADATA_BYTES).await?;
+        bytes
+            .map(|bytes| serde_json::from_slice(&bytes))
+            .transpose()
+            .with_context(|| format!("failed to parse {name}"))
     });
-    fetches.buffered(FETCH_CONCURRENCY).try_collect().await
+    let backups: Vec<Option<BaseBackup>> =
+        fetches.buffered(FETCH_CONCURRENCY).try_collect().await?;
+    Ok(backups.into_iter().flatten().collect())
 }
 
 /// Returns whether the WAL archive has all WAL that `backup` needs to become consistent.
-fn has_required_wal(backup: &BaseBackup, wal: &WalIndex) -> bool {
+fn has_required_wal(backup: &BaseBackup, wal: &WalSummary) -> bool {
     let reached = wal.end().is_some_and(|(end, _)| end >= backup.end);
     reached
         && wal
@@ -304,7 +328,10 @@ mod tests {
 
     /// Builds a WAL archive of `segments`, with the timestamp that `written` returns for each
     /// segment number.
-    fn wal_archive(segments: std::ops::Range<u64>, written: impl Fn(i64) -> Timestamp) -> WalIndex {
+    fn wal_archive(
+        segments: std::ops::Range<u64>,
+        written: impl Fn(i64) -> Timestamp,
+    ) -> WalSummary {
         let objects = segments.map(|number| BucketObject {
             name: WalObject {
                 term: 1,
@@ -315,7 +342,7 @@ mod tests {
             bytes: 1,
             last_modified: written(i64::try_from(number).unwrap()),
         });
-        WalIndex::new(&objects.collect::<Vec<_>>(), SEGMENT_BYTES)
+        WalSummary::from_objects(&objects.collect::<Vec<_>>(), SEGMENT_BYTES)
     }
 
     /// Builds a lineage whose segments have their number as timestamp, with one base backup in the
@@ -426,6 +453,6 @@ mod tests {
         assert!(has_required_wal(&complete.backups[0], &complete.wal));
         let later = test_lineage(3..9);
         assert!(!has_required_wal(&complete.backups[0], &later.wal));
-        assert!(!has_required_wal(&later.backups[0], &WalIndex::default()));
+        assert!(!has_required_wal(&later.backups[0], &WalSummary::default()));
     }
 }

@@ -22,8 +22,11 @@ use super::download::{fetch, fetch_optional};
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::codec::decrypt_and_decompress;
 use domicile_backup::layout::{WalObject, parse_segment_name, segment_name};
-use domicile_backup::wal_index::WalIndex;
+use domicile_backup::wal_listing::WalListing;
+use domicile_backup::wal_summary::WalSummary;
+use domicile_failover::Lsn;
 use domicile_shared::encryption::Keyring;
+use domicile_shared::progress::{ProgressMeter, Stage};
 
 /// Number of segments to prefetch into memory, at 4 MiB each.
 const PREFETCH_SEGMENTS: u64 = 16;
@@ -41,10 +44,13 @@ pub struct WalSource {
     /// The bucket, scoped to the lineage's directory.
     pub bucket: Arc<BackupBucket>,
     /// The lineage's archived WAL files.
-    pub wal: WalIndex,
+    pub wal: WalSummary,
     pub segment_bytes: u64,
     /// The keys that decrypt the files.
     pub keys: Arc<Keyring>,
+    /// The WAL that recovery may replay.
+    pub range: std::ops::Range<Lsn>,
+    pub progress: ProgressMeter,
 }
 
 /// Responds to `restore_command` until it is dropped.
@@ -149,7 +155,7 @@ impl ServerTask {
 
     /// Writes the WAL file `file` to `path`. Returns false if the WAL archive does not have it.
     async fn restore_file(&mut self, file: &str, path: &str) -> anyhow::Result<bool> {
-        let Some(object) = self.source.wal.find(file).cloned() else {
+        let Some(object) = self.source.wal.find(file) else {
             return Ok(false);
         };
         let task = self.prefetched.remove(file);
@@ -157,6 +163,17 @@ impl ServerTask {
         let position = parse_segment_name(file, self.source.segment_bytes);
         if let Some((_, number)) = position {
             self.prefetch_after(number);
+            let WalSource {
+                range,
+                segment_bytes,
+                progress,
+                ..
+            } = &self.source;
+            progress.record(
+                Stage::WalReplay,
+                (number * segment_bytes).saturating_sub(range.start),
+                range.end.saturating_sub(range.start),
+            );
         }
         let plaintext = task.await??;
         let path = self.pgdata.join(path);
@@ -212,7 +229,7 @@ impl ServerTask {
                     continue;
                 };
                 if !self.prefetched.contains_key(&file) {
-                    let task = self.spawn_fetch(&file, object);
+                    let task = self.spawn_fetch(&file, &object);
                     self.prefetched.insert(file, task);
                 }
             }
@@ -226,13 +243,12 @@ async fn find_current_object(
     replaced: &WalObject,
     segment_bytes: u64,
 ) -> anyhow::Result<WalObject> {
-    let objects = bucket
-        .list("wal/", "")
+    let start = parse_segment_name(&replaced.file, segment_bytes)
+        .map_or(0, |(_, number)| number * segment_bytes);
+    let listing = WalListing::read_from(bucket, segment_bytes, start)
         .await
         .context("failed to list the WAL archive")?;
-    let found = WalIndex::new(&objects, segment_bytes)
-        .find(&replaced.file)
-        .cloned();
+    let found = listing.summary.find(&replaced.file);
     Ok(found.unwrap_or_else(|| replaced.clone()))
 }
 

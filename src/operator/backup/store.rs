@@ -367,9 +367,16 @@ async fn reconcile_restore(
                 let previous_error =
                     previous_error.map(|cause| format!("; the previous attempt failed: {cause}"));
                 let previous_error = previous_error.unwrap_or_default();
+                let progress = restore::query_progress(&state.pods)
+                    .await
+                    .map(|progress| format!(": {progress}"))
+                    .unwrap_or_default();
                 (
                     reasons::RESTORING,
-                    format!("restoring the backup of {}{previous_error}", restore.store),
+                    format!(
+                        "restoring the backup of {}{progress}{previous_error}",
+                        restore.store
+                    ),
                 )
             }
             RestoreProgress::Failed(cause) => (

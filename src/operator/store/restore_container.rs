@@ -16,7 +16,7 @@ use super::build::{SAFE_TO_EVICT_ANNOTATION, set_account_env, volume_mounts};
 use super::instances::Instance;
 use super::recorded_status::is_initialized;
 use super::remote_clusters::remote_bootstrap_primary;
-use crate::common::manifests::{container_security, resources};
+use crate::common::manifests::{container_security, resources, set_env};
 use crate::common::proxy_secret;
 use crate::common::settings::Settings;
 
@@ -171,10 +171,14 @@ pub fn container(store: &PrivacyDataStore, settings: &Settings, is_restore_test:
     let mut container = json!({
         "name": RESTORE_CONTAINER, "image": store.spec.postgres.image, "imagePullPolicy": "IfNotPresent",
         "command": command,
+        "env": [{ "name": names::env::ADDRESS, "valueFrom": { "fieldRef": { "fieldPath": "status.podIP" } } }],
         "securityContext": container_security(),
         "resources": store.spec.resources.as_ref().map_or_else(|| json!({}), resources),
         "volumeMounts": volume_mounts(&[(REQUEST_VOLUME, paths::RESTORE), (KEYS_VOLUME, paths::BACKUP_KEYS)]),
     });
+    if let Some(value) = store.spec.postgres.parameters.get("shared_buffers") {
+        set_env(&mut container, names::env::SHARED_BUFFERS, value);
+    }
     settings.network_env.apply(
         &mut container,
         &proxy_secret::name_for_store(&store.name_any()),

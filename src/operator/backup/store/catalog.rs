@@ -5,15 +5,16 @@
 //! The whole directory is listed once an hour, after a base backup completes, and when the
 //! encryption keys change. In between, only new WAL objects are listed. Listings are summarized
 //! page by page, so memory use does not grow with the WAL archive. A failed read never causes a
-//! deletion.
+//! deletion. Listing and deleting a large archive take several reconciles.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::time::{Duration, Instant};
 
 use domicile_api::store_backup::WantedBackup;
 use domicile_backup::base_backup::BaseBackup;
-use domicile_backup::bucket::BackupBucket;
+use domicile_backup::bucket::{BackupBucket, BucketObject};
 use domicile_backup::layout::{
     self, BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, base_backup_dir,
 };
@@ -36,6 +37,8 @@ const FULL_LIST_INTERVAL: Duration = Duration::from_secs(3600);
 const WAL_POLL_INTERVAL: Duration = Duration::from_secs(300);
 /// Parallel uploads leave brief holes in the WAL archive, and only a full listing shows that one has closed.
 const GAP_RELIST_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a reconcile keeps listing or deleting before it leaves the rest to the next one.
+const TIME_SLICE: Duration = Duration::from_secs(60);
 /// Number of objects per delete call.
 const DELETE_BATCH_SIZE: usize = 500;
 
@@ -55,10 +58,29 @@ pub struct BackupCatalog {
     pub key_escrow: KeyEscrow,
     /// The available keys at the last full listing, and whether a user had then asked to discard
     /// the backups that cannot be decrypted (`InventoryParams::forget`).
-    last_list_inputs: Option<(AvailableKeys, bool)>,
+    /// The last field is the retention in days.
+    last_list_inputs: Option<(AvailableKeys, bool, i64)>,
+    listing: Option<PartialListing>,
+    /// The page of the first expired lineage at which deleting continues.
+    prune_position: String,
     /// WAL segment size in bytes, by lineage directory.
     segment_sizes: BTreeMap<String, u64>,
     /// Manifests of completed base backups, by object name.
+    manifests: BTreeMap<String, BaseBackup>,
+}
+
+/// A full listing that is in progress.
+#[derive(Default)]
+struct PartialListing {
+    /// Retention is evaluated as of this time, because the listing may lack later objects.
+    started_at: Timestamp,
+    /// Whether the requested base backup had completed by then.
+    has_requested_backup: bool,
+    position: String,
+    /// The last object that was counted. An error can interrupt a page.
+    last_name: String,
+    lineages: BTreeMap<String, LineageSummary>,
+    keys: BTreeSet<String>,
     manifests: BTreeMap<String, BaseBackup>,
 }
 
@@ -98,8 +120,20 @@ impl BackupCatalog {
     /// Makes a full listing due if a cluster has announced a change of the base backups.
     pub fn set_revision(&mut self, revision: u64) {
         if mem::replace(&mut self.revision, revision) != revision {
-            self.last_full_list = None;
+            (self.last_full_list, self.listing) = (None, None);
         }
+    }
+
+    /// Returns whether a full listing is in progress, so that `inventory` may be outdated.
+    #[must_use]
+    pub fn is_listing(&self) -> bool {
+        self.listing.is_some()
+    }
+
+    /// Returns whether the deletion of expired objects is to be continued.
+    #[must_use]
+    pub fn is_pruning(&self) -> bool {
+        !self.is_listing() && !self.prune_position.is_empty()
     }
 
     /// Returns the number of completed base backups, including expired ones.
@@ -120,21 +154,57 @@ impl BackupCatalog {
         now: Timestamp,
     ) -> Result<bool, TargetError> {
         let due = |at: Option<Instant>, after| at.is_none_or(|at| at.elapsed() >= after);
-        let list_inputs = Some((params.keys.clone(), params.forget));
+        let list_inputs = Some((params.keys.clone(), params.forget, params.keep_days));
         let mut full_list = backup_completed
+            || self.is_listing()
             || self.last_list_inputs != list_inputs
             || due(self.last_full_list, self.relist_interval());
         if !full_list && due(self.last_wal_poll, WAL_POLL_INTERVAL) {
             full_list = self.poll_new_wal(bucket).await?;
             self.last_wal_poll = Some(Instant::now());
         }
-        if full_list {
-            self.list_all(bucket, params, now).await?;
+        if !full_list {
+            return Ok(false);
+        }
+        self.listing
+            .take_if(|listing| backup_completed && !listing.has_requested_backup);
+        let listing = self.listing.get_or_insert_with(|| PartialListing {
+            started_at: now,
+            has_requested_backup: backup_completed,
+            ..PartialListing::default()
+        });
+        let advanced = listing
+            .advance(bucket, &mut self.segment_sizes, &self.manifests)
+            .await;
+        // The object store may have rejected the position.
+        self.listing.take_if(|_| {
+            advanced
+                .as_ref()
+                .is_err_and(|error| error.reason == FailureReason::Refused)
+        });
+        let is_complete = advanced?;
+        if let Some(listing) = self.listing.take_if(|_| is_complete) {
+            self.manifests = listing.manifests;
+            self.key_escrow.set_listed(listing.keys);
+            // A directory without lineage metadata was not written by Domicile, or is only now being
+            // created.
+            let lineages = Vec::from_iter(
+                listing
+                    .lineages
+                    .into_values()
+                    .filter(|l| l.segment_bytes > 0),
+            );
+            self.inventory = Some(inventory::build_inventory(
+                &lineages,
+                params,
+                listing.started_at,
+            ));
+            self.prune_position.clear();
             self.last_list_inputs = list_inputs;
             (self.last_full_list, self.last_wal_poll) =
                 (Some(Instant::now()), Some(Instant::now()));
         }
-        Ok(full_list)
+        Ok(is_complete)
     }
 
     /// How long a full listing stays valid.
@@ -150,82 +220,6 @@ impl BackupCatalog {
         } else {
             FULL_LIST_INTERVAL
         }
-    }
-
-    /// Lists the whole directory and rebuilds `inventory` from it.
-    async fn list_all(
-        &mut self,
-        bucket: &BackupBucket,
-        params: &InventoryParams<'_>,
-        now: Timestamp,
-    ) -> Result<(), TargetError> {
-        let (mut lineages, mut keys) = (BTreeMap::<String, LineageSummary>::new(), BTreeSet::new());
-        let mut manifests = BTreeMap::new();
-        let mut pages = bucket.list_pages("", "");
-        while let Some(page) = pages.next_page().await? {
-            for mut object in page {
-                let (folder, name) = match inventory::object_kind(&object.name) {
-                    inventory::ObjectKind::Lineage(folder, name) => {
-                        (folder.to_owned(), name.to_owned())
-                    }
-                    inventory::ObjectKind::EscrowedKey => {
-                        keys.insert(object.name);
-                        continue;
-                    }
-                    inventory::ObjectKind::Other => continue,
-                };
-                if !lineages.contains_key(&folder) {
-                    let bytes = self.segment_bytes(bucket, &folder).await?;
-                    lineages.insert(folder.clone(), LineageSummary::new(&folder, bytes));
-                }
-                let Some(lineage) = lineages.get_mut(&folder) else {
-                    continue;
-                };
-                let full_name = mem::replace(&mut object.name, name);
-                lineage.add(&object);
-                if !object.name.starts_with("base/") || !object.name.ends_with(BACKUP_METADATA_FILE)
-                {
-                    continue;
-                }
-                let manifest = match self.manifests.remove(&full_name) {
-                    Some(manifest) => Some(manifest),
-                    None => read_json::<BaseBackup>(bucket, &full_name).await?,
-                };
-                if let Some(manifest) = manifest {
-                    lineage.backups.push(manifest.clone());
-                    manifests.insert(full_name, manifest);
-                }
-            }
-        }
-        self.manifests = manifests;
-        self.key_escrow.set_listed(keys);
-        // A directory without lineage metadata was not written by Domicile, or is only now being
-        // created.
-        let lineages: Vec<LineageSummary> = lineages
-            .into_values()
-            .filter(|l| l.segment_bytes > 0)
-            .collect();
-        self.inventory = Some(inventory::build_inventory(&lineages, params, now));
-        Ok(())
-    }
-
-    /// Returns the WAL segment size of a lineage, or 0 if its metadata object is missing.
-    async fn segment_bytes(
-        &mut self,
-        bucket: &BackupBucket,
-        folder: &str,
-    ) -> Result<u64, TargetError> {
-        if let Some(cached) = self.segment_sizes.get(folder) {
-            return Ok(*cached);
-        }
-        let metadata =
-            read_json::<LineageMetadata>(bucket, &format!("{folder}{LINEAGE_FILE}")).await?;
-        let Some(metadata) = metadata else {
-            return Ok(0);
-        };
-        self.segment_sizes
-            .insert(folder.to_owned(), metadata.segment_bytes);
-        Ok(metadata.segment_bytes)
     }
 
     /// Lists the WAL objects that were added since the last listing. Returns whether a full listing
@@ -267,12 +261,13 @@ impl BackupCatalog {
     ///
     /// On error, some objects may already have been deleted.
     pub async fn delete_expired(&mut self, bucket: &BackupBucket) -> Result<usize, TargetError> {
-        let expired = self.inventory.as_mut().map(|c| mem::take(&mut c.expired));
-        let expired = expired.unwrap_or_default();
+        let Some(BackupInventory { expired, .. }) = &mut self.inventory else {
+            return Ok(0);
+        };
         // Delete the manifests first, so that a backup never appears complete while chunks are
         // missing.
         let mut manifest_names = Vec::new();
-        for (lineage_dir, expired) in &expired {
+        for (lineage_dir, expired) in &*expired {
             let (ExpiredObjects::All(bases)
             | ExpiredObjects::BeforeCutoff(
                 PrunePlan {
@@ -292,43 +287,116 @@ impl BackupCatalog {
         self.manifests
             .retain(|name, _| !manifest_names.contains(name));
         let mut count = manifest_names.len();
-        for (lineage_dir, expired) in expired {
-            count += prune_lineage(bucket, &lineage_dir, &expired).await?;
+        let started_at = Instant::now();
+        while let Some(lineage) = expired.first_entry() {
+            let (dir, objects) = (lineage.key(), lineage.get());
+            let mut pages = bucket.list_pages(dir, "").resume_at(&self.prune_position);
+            while let Some(page) = pages.next_page().await? {
+                let names = expired_names(page, dir, objects);
+                for names in names.chunks(DELETE_BATCH_SIZE) {
+                    bucket.delete(names).await?;
+                }
+                count += names.len();
+                pages
+                    .position()
+                    .unwrap_or_default()
+                    .clone_into(&mut self.prune_position);
+                if pages.position().is_some() && started_at.elapsed() >= TIME_SLICE {
+                    return Ok(count);
+                }
+            }
+            // Delete the lineage metadata last, because it is needed to interpret the other objects.
+            if matches!(objects, ExpiredObjects::All(_)) {
+                bucket.delete(&[format!("{dir}{LINEAGE_FILE}")]).await?;
+                count += 1;
+            }
+            lineage.remove();
         }
         Ok(count)
     }
 }
 
-/// Deletes the expired objects of one lineage.
-async fn prune_lineage(
-    bucket: &BackupBucket,
+fn expired_names(
+    page: Vec<BucketObject>,
     lineage_dir: &str,
     expired: &ExpiredObjects,
-) -> Result<usize, TargetError> {
-    let (mut count, mut pages) = (0, bucket.list_pages(lineage_dir, ""));
-    // Delete the lineage metadata last, because it is needed to interpret the other objects.
-    let mut metadata_object = None;
-    while let Some(page) = pages.next_page().await? {
-        let mut names = Vec::new();
-        for mut object in page {
-            let name = object.name.clone();
-            object.name = object.name.split_off(lineage_dir.len());
-            match expired {
-                ExpiredObjects::All(_) if object.name == LINEAGE_FILE => {
-                    metadata_object = Some(name);
+) -> Vec<String> {
+    let names = page.into_iter().filter_map(|mut object| {
+        object.name = object.name.split_off(lineage_dir.len());
+        let is_expired = match expired {
+            ExpiredObjects::All(_) => object.name != LINEAGE_FILE,
+            ExpiredObjects::BeforeCutoff(cutoff, wal) => cutoff.should_delete(&object, wal),
+        };
+        is_expired.then(|| format!("{lineage_dir}{}", object.name))
+    });
+    names.collect()
+}
+
+impl PartialListing {
+    /// Lists for one time slice, and returns whether the listing is complete. Cancel-safe.
+    async fn advance(
+        &mut self,
+        bucket: &BackupBucket,
+        segment_sizes: &mut BTreeMap<String, u64>,
+        known_manifests: &BTreeMap<String, BaseBackup>,
+    ) -> Result<bool, TargetError> {
+        let (started_at, counted) = (Instant::now(), self.last_name.clone());
+        let mut pages = bucket.list_pages("", "").resume_at(&self.position);
+        while let Some(page) = pages.next_page().await? {
+            for object in page.into_iter().skip_while(|object| object.name <= counted) {
+                match inventory::object_kind(&object.name) {
+                    inventory::ObjectKind::Lineage(folder, name) => {
+                        let lineage = match self.lineages.entry(folder.to_owned()) {
+                            Entry::Occupied(entry) => entry.into_mut(),
+                            Entry::Vacant(entry) => entry.insert(LineageSummary::new(
+                                folder,
+                                segment_bytes(bucket, folder, segment_sizes).await?,
+                            )),
+                        };
+                        if name.starts_with("base/") && name.ends_with(BACKUP_METADATA_FILE) {
+                            let manifest = match known_manifests.get(&object.name) {
+                                Some(manifest) => Some(manifest.clone()),
+                                None => read_json::<BaseBackup>(bucket, &object.name).await?,
+                            };
+                            lineage.backups.extend(manifest.clone());
+                            self.manifests
+                                .extend(manifest.map(|manifest| (object.name.clone(), manifest)));
+                        }
+                        lineage.add(&BucketObject {
+                            name: name.to_owned(),
+                            ..object
+                        });
+                    }
+                    inventory::ObjectKind::EscrowedKey => {
+                        self.keys.insert(object.name.clone());
+                    }
+                    inventory::ObjectKind::Other => {}
                 }
-                ExpiredObjects::BeforeCutoff(cutoff, wal)
-                    if !cutoff.should_delete(&object, wal) => {}
-                _ => names.push(name),
+                self.last_name = object.name;
+            }
+            if let Some(position) = pages.position() {
+                position.clone_into(&mut self.position);
+                if started_at.elapsed() >= TIME_SLICE {
+                    return Ok(false);
+                }
             }
         }
-        for names in names.chunks(DELETE_BATCH_SIZE) {
-            bucket.delete(names).await?;
-        }
-        count += names.len();
+        Ok(true)
     }
-    bucket.delete(metadata_object.as_slice()).await?;
-    Ok(count + metadata_object.iter().len())
+}
+
+/// Returns the WAL segment size of a lineage, or 0 if its metadata object is missing.
+async fn segment_bytes(
+    bucket: &BackupBucket,
+    folder: &str,
+    cache: &mut BTreeMap<String, u64>,
+) -> Result<u64, TargetError> {
+    if !cache.contains_key(folder) {
+        let metadata =
+            read_json::<LineageMetadata>(bucket, &format!("{folder}{LINEAGE_FILE}")).await?;
+        cache.extend(metadata.map(|metadata| (folder.to_owned(), metadata.segment_bytes)));
+    }
+    Ok(cache.get(folder).copied().unwrap_or(0))
 }
 
 /// The progress of a requested base backup.

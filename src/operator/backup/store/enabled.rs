@@ -46,7 +46,26 @@ pub(super) struct EnabledBackups<'a> {
 
 impl EnabledBackups<'_> {
     /// Runs steps 2 to 7 in the header of the parent module.
-    pub async fn reconcile(&self, mut status_update: BackupStatusFields) -> anyhow::Result<()> {
+    pub async fn reconcile(&self, status_update: BackupStatusFields) -> anyhow::Result<()> {
+        let (catalogs, uid) = (
+            &self.controller.catalogs,
+            self.store.uid().unwrap_or_default(),
+        );
+        let cached = lock(catalogs).remove(&uid);
+        let mut catalog = cached.unwrap_or_default().for_folder(&self.target.folder);
+        let result = Box::pin(self.reconcile_with(&mut catalog, status_update)).await;
+        // A failure may have skipped the pruning that follows a listing, which must then be repeated.
+        if result.is_ok() || catalog.is_listing() || catalog.is_pruning() {
+            lock(catalogs).insert(uid, catalog);
+        }
+        result
+    }
+
+    async fn reconcile_with(
+        &self,
+        catalog: &mut BackupCatalog,
+        mut status_update: BackupStatusFields,
+    ) -> anyhow::Result<()> {
         let (controller, owned, store) = (self.controller, self.owned, self.store);
         let (target, shared, now) = (self.target, self.shared, self.now);
         let previous = controller.cached_keys(owned);
@@ -54,16 +73,13 @@ impl EnabledBackups<'_> {
         controller.cache_keys(owned, keys.private_keys());
         let workflows = controller.references.workflows.state();
         let workflows = key_escrow::read_workflow_keys(owned, &workflows, &shared.view).await?;
-        let uid = store.uid().unwrap_or_default();
-        // The catalog returns to the cache unless the reconcile fails.
-        let cached = lock(&controller.catalogs).remove(&uid);
-        let mut catalog = cached.unwrap_or_default().for_folder(&target.folder);
+
         catalog.set_revision(shared.agreement.catalog_revision);
         let mut status = status_update.backup.take().unwrap_or_default();
         status.region = Some(target.region.clone());
         let whole = Box::new(whole_store(store, &shared.view)?);
 
-        let observed = self.observe(&whole, &mut catalog, &keys, &workflows, &status);
+        let observed = self.observe(&whole, catalog, &keys, &workflows, &status);
         let observed = Box::pin(observed).await;
         let inventory = observed.catalog.inventory.as_ref();
         if let Some(inventory) = inventory {
@@ -87,8 +103,14 @@ impl EnabledBackups<'_> {
         };
         let handled = observed.handled_annotation(&status, matches!(test_started, Ok(true)));
         let health = observed.assess(&status, plan.bucket_problem, test_started.err());
+        if inventory.is_none() && status.backups.is_empty() && status.reason.is_none() {
+            status.reason = Some(domicile_api::conditions::reasons::FIRST_BACKUP.to_owned());
+            status.message = Some("listing the backups in the bucket".to_owned());
+        }
         status_update.backup = Some(status);
         match health {
+            // Until the first listing is complete, the last assessment stands.
+            Ok(_) if inventory.is_none() => {}
             Ok(note) => status_update.set_healthy(note),
             Err(problem) => status_update.set_problem(Some(problem)),
         }
@@ -98,11 +120,11 @@ impl EnabledBackups<'_> {
         }
 
         if let Some(window_start) = plan.prune_window_start {
-            Box::pin(self.prune(&mut catalog, &mut keys, &workflows, window_start)).await?;
+            Box::pin(self.prune(catalog, &mut keys, &workflows, window_start)).await?;
         } else if !leads {
             catalog.prune_error = None;
         }
-        lock(&controller.catalogs).insert(uid, catalog);
+
         Ok(())
     }
 

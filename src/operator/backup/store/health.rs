@@ -17,7 +17,7 @@ use jiff::Timestamp;
 
 use super::backup_status::ceil_to_second;
 use super::inventory::{BackupInventory, UndecryptableBackups};
-use super::scheduling::{failed_recently, is_overdue};
+use super::scheduling::{STALL_TIMEOUT, failed_recently, is_overdue};
 use crate::common::effective_policy::Problem;
 
 /// The observed state from which backup health is derived.
@@ -35,6 +35,8 @@ pub struct HealthInputs<'a> {
     pub bucket_problem: Option<Problem>,
     /// The observed bucket configuration, including its lifecycle rules.
     pub bucket_config: &'a BucketSeen,
+    /// When the requested base backup last made progress, if it is late.
+    pub last_chunk_at: Option<Timestamp>,
 }
 
 /// Returns the most urgent problem, if there is one.
@@ -70,10 +72,12 @@ pub fn find_problem(inputs: &HealthInputs<'_>, now: Timestamp) -> Option<Problem
         return problem(reasons::OBJECTS_EXPIRE, message);
     }
     let mut next_backup = match &inputs.status.wanted {
-        Some(requested) => format!(
-            "instance {} is taking a new base backup",
-            requested.instance
-        ),
+        Some(requested) => progress_message(inputs).unwrap_or_else(|| {
+            format!(
+                "instance {} is taking a new base backup",
+                requested.instance
+            )
+        }),
         None => "no instance is ready to take a new base backup".to_owned(),
     };
     if let Some(message) = recent_failure_message(inputs.instances, now) {
@@ -101,7 +105,10 @@ pub fn find_problem(inputs: &HealthInputs<'_>, now: Timestamp) -> Option<Problem
         );
         return problem(reasons::LOG_GAP, message);
     }
-    if is_overdue(&inputs.spec.schedule, newest.begun_at, now) {
+    let is_progressing = inputs
+        .last_chunk_at
+        .is_some_and(|at| now.duration_since(at) < STALL_TIMEOUT);
+    if !is_progressing && is_overdue(&inputs.spec.schedule, newest.begun_at, now) {
         let message = format!(
             "a scheduled base backup is overdue (the last one started at {}); {next_backup}",
             newest.begun_at.strftime("%Y-%m-%d %H:%M UTC")
@@ -177,6 +184,19 @@ fn lifecycle_rule_conflict(spec: &Backup, rules: &BucketSeen, now: Timestamp) ->
     ))
 }
 
+fn progress_message(inputs: &HealthInputs<'_>) -> Option<String> {
+    let name = &inputs.status.wanted.as_ref()?.instance;
+    let progress = inputs
+        .instances
+        .iter()
+        .find(|i| i.name == *name)?
+        .backup_progress
+        .as_ref()?;
+    Some(format!(
+        "instance {name} is taking a new base backup: {progress}"
+    ))
+}
+
 /// Describes a recent base backup failure of an instance.
 fn recent_failure_message(instances: &[InstanceStatus], now: Timestamp) -> Option<String> {
     let failed = instances.iter().find(|i| failed_recently(i, now))?;
@@ -202,7 +222,7 @@ pub fn warning_message(
         )
     });
     let failed = recent_failure_message(inputs.instances, now);
-    let notes: Vec<String> = [failed, foreign_writer]
+    let notes: Vec<String> = [progress_message(inputs), failed, foreign_writer]
         .into_iter()
         .flatten()
         .chain(cluster_warnings)
@@ -250,6 +270,7 @@ mod tests {
                           status: &BackupStatus,
                           instances: &[InstanceStatus]| {
             let inputs = HealthInputs {
+                last_chunk_at: None,
                 namespace: "n",
                 store: "s",
                 spec,

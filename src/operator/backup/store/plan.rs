@@ -87,14 +87,14 @@ impl ObservedBackups<'_> {
     pub fn propose(&self, status: &BackupStatus) -> Proposal {
         let requested = status.wanted.as_ref();
         let wanted = match &self.refreshed {
-            Ok(refreshed) => {
+            Ok(refreshed) if !self.catalog.is_listing() => {
                 let current = requested.filter(|_| !refreshed.progress.completed);
                 match self.backup_blocker(status) {
                     Some(_) => current.cloned(),
                     None => self.schedule(current, refreshed),
                 }
             }
-            Err(_) => requested.cloned(),
+            _ => requested.cloned(),
         };
         let instances = self.instance_settings();
         Proposal { wanted, instances }
@@ -130,7 +130,10 @@ impl ObservedBackups<'_> {
         let testable = self.catalog.inventory.as_ref().filter(|_| may_test);
         let forgets =
             forgets(self.store, self.shared, self.has_all_keys) && self.has_same_settings(agreed);
-        let fully_listed = self.refreshed.as_ref().is_ok_and(|r| r.fully_listed);
+        let fully_listed = self
+            .refreshed
+            .as_ref()
+            .is_ok_and(|r| r.fully_listed || self.catalog.is_pruning());
         let prunes = (leads || forgets) && is_retention_known(self.shared) && fully_listed;
         let failure = self.bucket_failure(leads, agreed);
         let problem = self.target.problem.clone().or(failure);
@@ -153,16 +156,23 @@ impl ObservedBackups<'_> {
         bucket_problem: Option<Problem>,
         test_error: Option<anyhow::Error>,
     ) -> Result<Option<String>, Problem> {
-        let inputs = health::HealthInputs {
-            namespace: &self.store.namespace().unwrap_or_default(),
-            store: &self.store.name_any(),
-            spec: self.spec,
-            inventory: self.catalog.inventory.as_ref(),
-            status,
-            instances: self.clusters.instances(),
-            bucket_problem,
-            bucket_config: &self.target.observed,
-        };
+        let inputs =
+            health::HealthInputs {
+                namespace: &self.store.namespace().unwrap_or_default(),
+                store: &self.store.name_any(),
+                spec: self.spec,
+                inventory: self.catalog.inventory.as_ref(),
+                status,
+                instances: self.clusters.instances(),
+                bucket_problem,
+                bucket_config: &self.target.observed,
+                last_chunk_at: self.refreshed.as_ref().ok().and_then(|r| {
+                    match r.progress.completed {
+                        true => Some(self.now),
+                        false => r.progress.last_chunk_at,
+                    }
+                }),
+            };
         let test_problem = test_error.map(|error| Problem {
             reason: reasons::REFUSED,
             message: format!("failed to run the restore test: {}", format_error(&error)),
@@ -258,11 +268,28 @@ impl ObservedBackups<'_> {
             .catalog
             .key_escrow
             .residue_days(self.spec, &self.target.observed);
+        // A backup that takes days holds data from its start, and delays the backup that replaces it.
+        let backups = self
+            .catalog
+            .inventory
+            .iter()
+            .flat_map(|inventory| &inventory.backups);
+        let backup_days = backups
+            .map(|backup| {
+                backup
+                    .finished_at
+                    .duration_since(backup.begun_at)
+                    .as_hours()
+                    / 24
+            })
+            .max();
+        let extra_days =
+            escrow_days.saturating_add(u32::try_from(2 * backup_days.unwrap_or(0)).unwrap_or(0));
         (!self.recipients.is_empty()).then(|| InstanceSettings {
             recipients: self.recipients.clone(),
             tail_seconds: u64::try_from(self.spec.tail_seconds).unwrap_or(1),
             gone_after_days: interval_days
-                .map(|days| retention::residue_days(keep_days, days).saturating_add(escrow_days)),
+                .map(|days| retention::residue_days(keep_days, days).saturating_add(extra_days)),
             oldest_day: oldest
                 .filter(|_| is_retention_known(self.shared))
                 .map(retention::format_day),

@@ -16,6 +16,7 @@ use domicile_backup::erasure_journal::{JournalBatch, JournalRow, UNARCHIVED_ROWS
 use domicile_backup::restore_request::{CHECKED_KEYS_FILE, RESTORE_REQUEST_FILE, RestoreRequest};
 use domicile_backup::source_history::{DESCENDANT_KEYS_FILE, SOURCE_HISTORY_FILE, SourceHistory};
 use domicile_coordination::store_declaration::whole_store;
+use domicile_shared::progress::{PROGRESS_PATH, Progress};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{
     ContainerState, ContainerStateRunning, ContainerStateTerminated, Pod, Secret,
@@ -485,6 +486,20 @@ pub fn restore_progress(pods: &[Pod], now: Timestamp) -> RestoreProgress {
         None if running.is_some() => RestoreProgress::Running(None),
         None => RestoreProgress::Pending,
     }
+}
+
+/// Asks the running restore container how far it is.
+pub async fn query_progress(pods: &[Pod]) -> Option<Progress> {
+    let pod = pods.iter().find(|pod| running_state(pod).is_some())?;
+    let address = std::net::SocketAddr::new(
+        pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?,
+        names::HTTP_PORT,
+    );
+    let response = crate::common::pod_http::get_json(address, PROGRESS_PATH, 1 << 10);
+    tokio::time::timeout(std::time::Duration::from_secs(2), Box::pin(response))
+        .await
+        .ok()?
+        .ok()?
 }
 
 fn running_state(pod: &Pod) -> Option<&ContainerStateRunning> {

@@ -40,8 +40,8 @@ use crate::store::child_names::restore_test_name;
 use crate::store::node_affinity::NodeRequirements;
 use crate::store::restore_container::{self, RESTORE_CONTAINER};
 
-/// A restore test that has no result after this time fails.
-const DEADLINE_SECONDS: i64 = 24 * 3600;
+/// A restore test fails if its pod has not started after this time. The restore detects its own stall.
+const START_TIMEOUT: jiff::SignedDuration = jiff::SignedDuration::from_hours(24);
 
 /// The inputs that determine when the next restore test runs.
 #[derive(Clone, Copy)]
@@ -124,7 +124,7 @@ pub async fn collect_result(
         Box::pin(owned.adopt(&pods, &pod.name_any(), &uid)).await?;
     }
     restore_test_volume::ensure_deleted_with_pod(owned, &pod).await?;
-    if let Some(mut result) = test_result(&pod) {
+    if let Some(mut result) = test_result(&pod).or_else(|| start_failure(&pod, Timestamp::now())) {
         let base_backup = result.record.as_ref().map(|record| &record.backup);
         let mut backups = inventory.iter().flat_map(|inventory| &inventory.backups);
         let base_backup = backups.find(|backup| Some(&backup.id) == base_backup);
@@ -246,6 +246,19 @@ fn due_recovery_target(
     Timestamp::from_second(at).ok()
 }
 
+fn start_failure(pod: &Pod, now: Timestamp) -> Option<RestoreTestResult> {
+    let deadline = pod
+        .metadata
+        .creation_timestamp
+        .as_ref()?
+        .0
+        .checked_add(START_TIMEOUT)
+        .ok()?;
+    (pod.status.as_ref()?.phase.as_deref() == Some("Pending") && deadline < now).then(|| RestoreTestResult {
+finished_at: ceil_to_second(deadline), passed: false, record: None, lost_seconds: None,
+message: Some("the restore test Pod did not start within 24 hours; check that a node and a volume are available for it".to_owned()), })
+}
+
 /// Returns the result of the test if its pod has terminated.
 fn test_result(pod: &Pod) -> Option<RestoreTestResult> {
     let status = pod.status.as_ref()?;
@@ -327,7 +340,7 @@ fn build_pod(
     let spec = &mut pod["spec"];
     spec["hostname"] = json!(name);
     spec["restartPolicy"] = json!("Never");
-    spec["activeDeadlineSeconds"] = json!(DEADLINE_SECONDS);
+
     spec["terminationGracePeriodSeconds"] = json!(30);
     spec["automountServiceAccountToken"] = json!(false);
     spec["containers"] = json!([restore_container::container(store, settings, true)]);
