@@ -21,6 +21,11 @@ pub const REGION: &str = "domicile.dev/region";
 pub const ZONE: &str = "domicile.dev/zone";
 /// Hash of the template from which a pod was built. A pod with a different hash is outdated.
 pub const TEMPLATE_HASH: &str = "domicile.dev/template-hash";
+/// Annotation on a pod of a store with a maintenance window: the last `metadata.generation` of the
+/// store at which the pod was up to date.
+pub const STORE_GENERATION: &str = "domicile.dev/store-generation";
+/// Annotation with the keys of the labels and annotations that come from the store's spec.
+pub const CUSTOM_METADATA: &str = "domicile.dev/custom-metadata";
 /// Hash of a pod's node requirements, excluding the zone. An unscheduled pod is recreated when this
 /// hash changes.
 pub const NODES_HASH: &str = "domicile.dev/nodes-hash";

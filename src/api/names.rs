@@ -182,6 +182,14 @@ pub fn role_secret(store: &str, role: &str) -> String {
     format!("{store}-role-{}", role.replace('_', "-"))
 }
 
+/// Returns whether a database or role name has a prefix that Domicile uses for its own objects.
+#[must_use]
+pub fn is_internal(name: &str) -> bool {
+    ["rights-", "drill-", "domicile-"]
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
+}
+
 /// Returns the name of the Secret from which instances read the passwords of declared roles, keyed
 /// by role name.
 #[must_use]

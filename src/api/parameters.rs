@@ -162,12 +162,44 @@ pub const RESERVED: &[&str] = &[
 /// `spec.postgres.libraries`.
 pub const LIBRARIES: &str = "shared_preload_libraries";
 
-/// Libraries that are rejected because they write SQL statements to the logs.
+/// The setting that is `on` if the user has acknowledged that logs may hold personal data.
+pub const STATEMENT_LOGGING: &str = "domicile.statement_logging";
+/// The entry for `spec.postgres.hba` among the requested parameters. PostgreSQL does not get it.
+pub const HBA_RULES: &str = "domicile.hba";
+
+/// The [`RESERVED`] parameters that users can set after that acknowledgment.
+const LOGGING_PARAMETERS: [&str; 6] = [
+    "log_duration",
+    "log_min_duration_sample",
+    "log_min_duration_statement",
+    "log_statement",
+    "log_statement_sample_rate",
+    "log_transaction_sample_rate",
+];
+
+/// Returns whether a parameter requires that acknowledgment.
+#[must_use]
+pub fn logs_statements(name: &str) -> bool {
+    LOGGING_PARAMETERS.contains(&name) || name.starts_with(RESERVED_PREFIX)
+}
+
+/// Returns the CEL rule on `spec.postgres` that requires that acknowledgment.
+#[must_use]
+pub fn logging_rule() -> String {
+    format!(
+        "has(self.personalDataInLogs) || ((!has(self.libraries) || {}) \
+         && (!has(self.parameters) || !self.parameters.exists(k, k in ['{}'] || k.startsWith('{RESERVED_PREFIX}'))))",
+        libraries_rule().replace("self", "self.libraries"),
+        LOGGING_PARAMETERS.join("', '")
+    )
+}
+
+/// Libraries that require the acknowledgment, because they write SQL statements to the logs.
 pub const LOGGING_LIBRARIES: [&str; 2] = ["auto_explain", "pgaudit"];
 
-/// Validation message for [`libraries_rule`].
-pub const LOGGING_LIBRARIES_MESSAGE: &str = "auto_explain and pgaudit are not allowed because they write SQL statements, which can contain personal data, to \
-    the logs: remove them, and use `kubectl domicile slow` to find slow queries";
+/// Validation message for [`logging_rule`].
+pub const LOGGING_LIBRARIES_MESSAGE: &str = "pgaudit, auto_explain and parameters such as log_statement write SQL statements, which can contain \
+    personal data, to the logs: set spec.postgres.personalDataInLogs to Acknowledged, or remove them and use `kubectl domicile slow`";
 /// Former name of [`LOGGING_LIBRARIES_MESSAGE`].
 #[deprecated(note = "renamed to `LOGGING_LIBRARIES_MESSAGE`")]
 pub const LOGGED: &str = LOGGING_LIBRARIES_MESSAGE;
@@ -192,10 +224,11 @@ pub fn is_reserved(name: &str) -> bool {
 fn is_reserved_cel() -> String {
     let list = RESERVED
         .iter()
+        .filter(|name| !logs_statements(name))
         .map(|name| format!("'{name}'"))
         .collect::<Vec<_>>()
         .join(", ");
-    format!("k in [{list}] || k.startsWith('{RESERVED_PREFIX}')")
+    format!("k in [{list}]")
 }
 
 /// Returns the CEL rule that rejects reserved parameters.

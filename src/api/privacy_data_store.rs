@@ -6,11 +6,15 @@
 //!
 //! - `clusters`: the Kubernetes clusters that run the store, and external access to them
 //! - `declared`: additional databases, roles and extensions
+//! - `hba`, `maintenance`, `metadata`: authentication rules, the maintenance window, and custom labels
 //! - `pooler`: the PgBouncer settings
 //! - `status`: the observed state
 
 mod clusters;
 mod declared;
+mod hba;
+mod maintenance;
+mod metadata;
 mod pooler;
 mod status;
 
@@ -21,8 +25,12 @@ use std::collections::BTreeMap;
 
 pub use self::clusters::{Cluster, ExternalService, ExternalServiceKind, ExternalTrafficPolicy};
 pub use self::declared::{
-    DeclaredDatabase, DeclaredRole, PERMITTED_GROUPS, fingerprint as declared_fingerprint,
+    DatabaseLocale, DeclaredDatabase, DeclaredRole, PERMITTED_GROUPS, RolePrivileges,
+    fingerprint as declared_fingerprint,
 };
+pub use self::hba::{HbaMethod, HbaRule};
+pub use self::maintenance::{MaintenanceWindow, TableRewrites};
+pub use self::metadata::CustomMetadata;
 pub use self::pooler::Pooler;
 pub use self::status::{
     AgreedConfiguration, DatabaseAccess, FailedBackup, InstanceElsewhere, InstanceRole,
@@ -32,7 +40,7 @@ pub use self::status::{
 use super::authentication::ServiceAccountSettings;
 use super::backup_location::{AzureBlobLocation, GcsLocation, S3Location};
 use super::object_storage::BucketRef;
-use super::parameters::LIBRARIES;
+use super::parameters::{HBA_RULES, LIBRARIES, STATEMENT_LOGGING};
 use super::region::NameRef;
 use super::scheduling::Toleration;
 use super::schema::{cpu_schema, memory_schema, parameters_schema, volume_size_schema};
@@ -165,6 +173,8 @@ pub struct PrivacyDataStoreSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
+    #[x_kube(validation = Rule::new("self.all(a, self.exists_one(b, a.name.replace('_', '-') == b.name.replace('_', '-')))")
+        .message("two role names differ only in '-' and '_', so they would share a Secret: rename one of them"))]
     pub roles: Vec<DeclaredRole>,
 
     /// Synchronous replication mode. With `Required`, a commit is acknowledged only after a quorum of standbys has flushed it, and writes
@@ -204,6 +214,19 @@ pub struct PrivacyDataStoreSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub priority_class_name: Option<String>,
+
+    /// Labels and annotations for the instance and pooler pods. A change does not restart the instances.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_metadata: Option<CustomMetadata>,
+
+    /// Labels and annotations for the connection Secrets, such as `STORE-app`. Secrets with private keys do not get them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_metadata: Option<CustomMetadata>,
+
+    /// Period in which the instances restart after an upgrade of Domicile. Changes to this spec do not wait for it. If unset, the instances
+    /// restart as soon as the operator is upgraded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub maintenance_window: Option<MaintenanceWindow>,
 
     /// PgBouncer connection pooler in front of the primary. It keeps client connections open during a failover and queues their queries
     /// until a new primary is available. If unset, no pooler is deployed and applications connect directly to PostgreSQL.
@@ -284,6 +307,7 @@ pub struct RegionPlacement {
 /// PostgreSQL image and configuration.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new(super::parameters::logging_rule()).message(super::parameters::LOGGING_LIBRARIES_MESSAGE))]
 pub struct Postgres {
     /// Container image with PostgreSQL 15 to 18. Any image that contains the PostgreSQL server binaries works, because Domicile injects its
     /// own instance manager. If you switch to an image with a different PostgreSQL major version, the store rejects it and keeps running
@@ -300,7 +324,7 @@ pub struct Postgres {
 
     /// PostgreSQL configuration parameters (`postgresql.conf`), for example `max_connections: 200` or `shared_buffers: 1GB`. Quote values
     /// that YAML would parse as booleans or floats (on, off, yes, no, 1.1), as in `jit: "off"`. Parameters that Domicile manages, such as
-    /// those for replication, TLS and statement logging, are rejected.
+    /// those for replication and TLS, are rejected. Statement logging requires `personalDataInLogs`.
     #[serde(
         default,
         deserialize_with = "text::int_or_string_map",
@@ -323,21 +347,48 @@ pub struct Postgres {
             regex(pattern = r"^[A-Za-z0-9_][-A-Za-z0-9_]*$")
         )
     )]
-    #[x_kube(
-        merge_strategy = ListMerge::Atomic,
-        validation = Rule::new(super::parameters::libraries_rule()).message(super::parameters::LOGGING_LIBRARIES_MESSAGE)
-    )]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub libraries: Vec<String>,
+
+    /// Set to `Acknowledged` to allow `pgaudit`, `auto_explain` and parameters such as `log_min_duration_statement`. The pods' logs can then
+    /// hold personal data that no erasure reaches, and the evidence of each erasure states that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub personal_data_in_logs: Option<Acknowledgment>,
+
+    /// Client authentication rules (`pg_hba.conf`) for application roles. The first matching rule applies. A client that matches none needs
+    /// its password. TLS is always required.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64))]
+    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    pub hba: Vec<HbaRule>,
+}
+
+/// Explicit acceptance of a risk.
+#[derive(JsonSchema, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Acknowledgment {
+    /// The risk is accepted.
+    Acknowledged,
 }
 
 impl Postgres {
     /// Returns the parameters, with `libraries` added as `shared_preload_libraries` unless it is
-    /// empty.
+    /// empty. Further entries stand for `personal_data_in_logs` and `hba`, so that the fingerprint covers them.
     #[must_use]
     pub fn with_libraries(&self) -> BTreeMap<String, String> {
         let mut parameters = self.parameters.clone();
         // The object may predate the schema rule that rejects this parameter.
         parameters.remove(LIBRARIES);
+        parameters.remove(STATEMENT_LOGGING);
+        parameters.extend(
+            self.personal_data_in_logs
+                .map(|_| (STATEMENT_LOGGING.to_owned(), "on".to_owned())),
+        );
+        if !self.hba.is_empty() {
+            parameters.insert(
+                HBA_RULES.to_owned(),
+                serde_json::json!(self.hba).to_string(),
+            );
+        }
         if !self.libraries.is_empty() {
             parameters.insert(LIBRARIES.to_owned(), self.libraries.join(", "));
         }
@@ -352,6 +403,8 @@ impl Default for Postgres {
             image_pull_secrets: Vec::new(),
             parameters: BTreeMap::new(),
             libraries: Vec::new(),
+            personal_data_in_logs: None,
+            hba: Vec::new(),
         }
     }
 }
@@ -396,6 +449,10 @@ pub struct Database {
     )]
     #[x_kube(merge_strategy = ListMerge::Set)]
     pub extensions: Vec<String>,
+
+    /// Locale of the database, which determines its sort order. It applies only when the database is created. Defaults to `C.UTF-8`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locale: Option<DatabaseLocale>,
 }
 
 impl Default for Database {
@@ -405,6 +462,7 @@ impl Default for Database {
             owner: default_database(),
             password_secret_ref: None,
             extensions: Vec::new(),
+            locale: None,
         }
     }
 }

@@ -27,7 +27,7 @@ use tracing::warn;
 
 use crate::postgres::session::{LocalConnection, PostgresSocket, Session};
 use domicile_api::PrivacyDataStore;
-use domicile_api::privacy_data_store::{DeclaredRole, declared_fingerprint};
+use domicile_api::privacy_data_store::{DatabaseLocale, DeclaredRole, declared_fingerprint};
 use domicile_shared::backoff::Backoff;
 use domicile_shared::tls::RolePasswords;
 
@@ -60,6 +60,7 @@ pub struct DeclaredObjects {
     /// The additional databases, each with its explicit owner, if any.
     databases: BTreeMap<String, Option<String>>,
     roles: Vec<DeclaredRole>,
+    locales: BTreeMap<String, DatabaseLocale>,
     /// The role passwords that have been mounted so far.
     passwords: RolePasswords,
     /// The extensions of each database that declares any.
@@ -75,7 +76,15 @@ impl DeclaredObjects {
         let extensions = std::iter::once(app).chain(others);
         let databases = spec.databases.iter();
         let databases = databases.map(|d| (d.name.clone(), d.owner.clone()));
+        let locales = spec
+            .databases
+            .iter()
+            .map(|d| (&d.name, &d.locale))
+            .chain([(&spec.database.name, &spec.database.locale)]);
         Self {
+            locales: locales
+                .filter_map(|(name, locale)| Some((name.clone(), locale.clone()?)))
+                .collect(),
             fingerprint: declared_fingerprint(spec),
             app_database: spec.database.name.clone(),
             owner: spec.database.owner.clone(),

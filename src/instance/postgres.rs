@@ -45,6 +45,7 @@ pub mod data_directory;
 pub mod freeze;
 pub mod hba;
 pub mod jobs;
+pub mod locale;
 pub mod logins;
 pub mod logs;
 pub mod postmaster;

@@ -14,6 +14,7 @@
 //! - It checks for headroom: enough free disk space, and standbys that have caught up (`headroom`).
 //! - It vacuums or rewrites the tables (`cleanup`), and later the catalogs of planner statistics
 //!   (`statistics`). A long statement is canceled if it blocks another session (`yielding`).
+//! - It rewrites large tables in the maintenance window, if the user has opted in (`rewrite_window`).
 //! - It pauses before it cleans the same table again (`cooldown`).
 //! - It makes PostgreSQL remove the old WAL segments, which is called a WAL rotation
 //!   (`wal_rotation`). The standbys follow with restartpoints (`standby`).
@@ -30,6 +31,7 @@ mod cooldown;
 mod headroom;
 mod ledger_vacuum;
 mod poll;
+mod rewrite_window;
 mod standby;
 mod statistics;
 mod tracker;
@@ -47,7 +49,7 @@ use tracing::{info, warn};
 use super::postgres::session::{LocalConnection, PostgresSocket};
 use super::workflows::DesiredAccess;
 use domicile_api::PrivacyDataStore;
-use domicile_api::privacy_data_store::{RightsAccess, RightsTrouble};
+use domicile_api::privacy_data_store::{MaintenanceWindow, RightsAccess, RightsTrouble};
 use tracker::{CleanupJob, CleanupProgress, CleanupStage, CleanupTracker};
 
 pub use headroom::Headroom;
@@ -125,9 +127,24 @@ pub struct ResidueCleaner {
     rotation_blocker: Option<(String, Instant)>,
     last_logged_error: String,
     problems: Vec<RightsTrouble>,
+    window: Option<MaintenanceWindow>,
+    /// A copy from the tracker, which a running poll owns.
+    rewrite_days: Option<u32>,
 }
 
 impl ResidueCleaner {
+    pub fn set_window(&mut self, window: Option<&MaintenanceWindow>) {
+        if self.window.as_ref() != window {
+            (self.window, self.rewrite_days) = (window.cloned(), None);
+        }
+    }
+
+    /// Returns the days within which large tables are rewritten after an erasure, if that can be promised.
+    #[must_use]
+    pub fn rewrite_days(&self) -> Option<u32> {
+        self.rewrite_days
+    }
+
     /// Returns the overdue cleanups to report, by workflow (`rightsTroubles` in the status).
     #[must_use]
     pub fn problems(&self) -> &[RightsTrouble] {
@@ -150,6 +167,11 @@ impl ResidueCleaner {
         let last_poll = *self.last_poll.get_or_insert(now);
         if self.poll_task.is_none() && now.saturating_duration_since(last_poll) >= poll_interval {
             self.last_poll = Some(now);
+            let window = self.window.as_ref().and_then(|spec| {
+                rewrite_window::RewriteWindow::new(spec, jiff::Timestamp::now(), now)
+            });
+            self.tracker.set_window(window, now);
+            self.rewrite_days = self.tracker.rewrite_days();
             self.start_ledger_vacuum_if_due(desired, socket, poll_interval, now);
             // Every erasure writes WAL, so an unchanged LSN means no new erasures.
             if self.last_lsn != lsn {
@@ -162,6 +184,7 @@ impl ResidueCleaner {
             let tracker = &self.tracker;
             if self.lsn_changed_at.is_some_and(is_recent)
                 || tracker.has_pending_work()
+                || tracker.has_due_rewrite(now)
                 || tracker.needs_statement_reset()
             {
                 let mut tracker = std::mem::take(&mut self.tracker);

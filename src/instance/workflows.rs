@@ -368,9 +368,9 @@ async fn reconcile_additional_journals(
             .flat_map(|w| w.databases.iter().map(move |access| (w, access)))
     };
     names.extend(all().map(|(_, access)| access.name.clone()));
-    // `spec.databases` allows no hyphen, so such a database is Domicile's own or a failover drill's.
+
     names.retain(|name| {
-        *name != desired.database && !name.contains('-')
+        *name != desired.database && !domicile_api::names::is_internal(name)
             || all().any(|(_, access)| access.name == *name)
     });
     // The status has room for only a few findings, so one database stands for all.

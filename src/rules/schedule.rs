@@ -2,6 +2,7 @@
 //! tests).
 
 use croner::Cron;
+use domicile_api::privacy_data_store::MaintenanceWindow;
 use jiff::{SignedDuration, Timestamp};
 // `croner` uses a different version of `jiff` than the rest of the workspace.
 use jiff_1::civil::DateTime;
@@ -29,6 +30,31 @@ pub fn next_due(schedule: &str, now: Timestamp) -> Result<Option<Timestamp>, Sch
     let cron = parse_schedule(schedule)?;
     let found = cron.find_next_occurrence(&to_civil(now)?, false);
     Ok(found.ok().and_then(to_timestamp))
+}
+
+/// Returns the start and end of the current maintenance window, or else of the next one.
+pub fn next_window(
+    window: &MaintenanceWindow,
+    now: Timestamp,
+) -> Result<(Timestamp, Timestamp), ScheduleError> {
+    let with_end = |start: Timestamp| {
+        Some((
+            start,
+            start
+                .checked_add(SignedDuration::from_mins(window.duration_minutes.into()))
+                .ok()?,
+        ))
+    };
+    let current = last_due(&window.schedule, now)?
+        .and_then(with_end)
+        .filter(|(_, end)| now < *end);
+    let never = || ScheduleError::Invalid {
+        schedule: window.schedule.clone(),
+        detail: "it never runs".to_owned(),
+    };
+    current
+        .or(next_due(&window.schedule, now)?.and_then(with_end))
+        .ok_or_else(never)
 }
 
 /// Returns the longest interval between the next 40 occurrences, rounded up to whole days and at

@@ -5,6 +5,7 @@
 //! operator checks that the primary has applied the current declarations.
 
 use kube::KubeSchema;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -12,18 +13,44 @@ use sha2::{Digest as _, Sha256};
 use super::PrivacyDataStoreSpec;
 use crate::secrets::PasswordRef;
 
-/// CEL rule for names of databases and owners. A schema pattern cannot carry a message. Hyphens are reserved for the operator's own
-/// databases and roles (`rights-…`, `drill-…`).
-pub(super) const SQL_NAME_RULE: &str = "self.matches('^[a-z_][a-z0-9_]*$')";
-pub(super) const SQL_NAME_MESSAGE: &str = "the name must contain only lowercase letters, digits and '_', and must not start with a digit: \
-    for example, use my_app instead of my-app";
+/// CEL rule for names of databases and owners. A schema pattern cannot carry a message. The excluded prefixes belong to Domicile's own
+/// databases and roles.
+pub(super) const SQL_NAME_RULE: &str =
+    "self.matches('^[a-z_][-a-z0-9_]*$') && !self.matches('^(rights|drill|domicile)-')";
+pub(super) const SQL_NAME_MESSAGE: &str = "the name must contain only lowercase letters, digits, '_' and '-', and must not start with a digit, \
+    '-', rights-, drill- or domicile-";
+
+/// Locale of a database.
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[x_kube(validation = Rule::new("!has(self.icu) || !has(self.builtin)").message("a database has one locale provider: set either icu or builtin"))]
+pub struct DatabaseLocale {
+    /// `LC_COLLATE`, such as `en_US.UTF-8`. The image must have this locale. Unless `icu` or `builtin` is set, it determines the sort order.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 128))]
+    pub collate: Option<String>,
+
+    /// `LC_CTYPE`, which classifies characters. Defaults to `collate`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 128))]
+    pub ctype: Option<String>,
+
+    /// ICU locale that determines the sort order, such as `en-US`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 128))]
+    pub icu: Option<String>,
+
+    /// Locale of PostgreSQL's builtin provider (version 17 and later), such as `C.UTF-8`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 128))]
+    pub builtin: Option<String>,
+}
 
 /// An additional database to create in the store.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!(self.name in ['postgres', 'template0', 'template1']) && !self.name.startsWith('domicile')").message("the database name is reserved by PostgreSQL or Domicile: choose a different name").field_path(".name"))]
 pub struct DeclaredDatabase {
-    /// Name of the database. It can contain lowercase letters, digits and underscores, and cannot start with a digit.
+    /// Name of the database. It can contain lowercase letters, digits, underscores and hyphens, and cannot start with a digit or hyphen.
     #[schemars(length(min = 1, max = 63))]
     #[x_kube(validation = Rule::new(SQL_NAME_RULE).message(SQL_NAME_MESSAGE))]
     pub name: String,
@@ -31,7 +58,7 @@ pub struct DeclaredDatabase {
     /// Role that owns the database. It must be listed in `spec.roles` or be the application role (`spec.database.owner`). If unset, a new
     /// database is owned by `spec.database.owner`, and an existing database keeps its owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_]*$"))]
+    #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][-a-z0-9_]*$"))]
     pub owner: Option<String>,
 
     /// Extensions to create in this database, such as `pg_trgm`. Removing an entry does not drop the extension.
@@ -45,6 +72,10 @@ pub struct DeclaredDatabase {
     )]
     #[x_kube(merge_strategy = ListMerge::Set)]
     pub extensions: Vec<String>,
+
+    /// Locale of the database, which determines its sort order. It applies only when the database is created. Defaults to `C.UTF-8`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locale: Option<DatabaseLocale>,
 }
 
 /// Predefined PostgreSQL roles that a declared role may be a member of. The others would let it
@@ -66,7 +97,7 @@ pub const PERMITTED_GROUPS: [&str; 8] = [
 fn member_of_rule() -> String {
     let quoted_names = PERMITTED_GROUPS.map(|name| format!("'{name}'"));
     format!(
-        "self.all(r, r != 'postgres' && !r.startsWith('domicile') && (!r.startsWith('pg_') || r in [{}]))",
+        "self.all(r, r != 'postgres' && !r.matches('^(domicile|rights-|drill-)') && (!r.startsWith('pg_') || r in [{}]))",
         quoted_names.join(", ")
     )
 }
@@ -81,12 +112,12 @@ fn member_of_message() -> String {
 /// An additional PostgreSQL role to create in the store.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("self.name != 'postgres' && !self.name.startsWith('pg_') && !self.name.startsWith('domicile')").message("the role name is reserved by PostgreSQL or Domicile: choose a different name").field_path(".name"))]
+#[x_kube(validation = Rule::new("self.name != 'postgres' && !self.name.matches('^(pg_|domicile|rights-|drill-)')").message("the role name is reserved by PostgreSQL or Domicile: choose a different name").field_path(".name"))]
 pub struct DeclaredRole {
     /// Name of the role. Its credentials are in the Secret `STORE-role-NAME`, where NAME is the role name with underscores replaced by
     /// hyphens.
     #[schemars(length(min = 1, max = 63))]
-    #[x_kube(validation = Rule::new("self.matches('^[a-z]([a-z0-9_]*[a-z0-9])?$')").message("the name must contain only lowercase letters, digits and '_', must start with a letter, and must not end with '_': for example, use my_app instead of my-app"))]
+    #[x_kube(validation = Rule::new("self.matches('^[a-z]([-a-z0-9_]*[a-z0-9])?$')").message("the name must contain only lowercase letters, digits, '_' and '-', must start with a letter, and must end with a letter or digit"))]
     pub name: String,
 
     /// Reference to a Secret with the role's password. If unset, the operator generates a password. The Secret `STORE-role-NAME` is updated
@@ -100,7 +131,7 @@ pub struct DeclaredRole {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = 16),
-        inner(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_]*$"))
+        inner(length(min = 1, max = 63), regex(pattern = r"^[a-z_][-a-z0-9_]*$"))
     )]
     #[x_kube(
         merge_strategy = ListMerge::Set,
@@ -112,6 +143,18 @@ pub struct DeclaredRole {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 100_000))]
     pub connection_limit: Option<i32>,
+
+    /// With `Administrator`, the role is a member of every application role, and of `pg_monitor`, `pg_signal_backend` and `pg_checkpoint`.
+    /// It is not a superuser, and has no access to ledgers or to the erasure journal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub privileges: Option<RolePrivileges>,
+}
+
+/// A predefined set of privileges.
+#[derive(JsonSchema, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RolePrivileges {
+    /// The role can administer the applications' data and sessions.
+    Administrator,
 }
 
 /// Returns a fingerprint of the declared databases, roles and extensions, or `None` if none are
@@ -119,7 +162,11 @@ pub struct DeclaredRole {
 /// applied their entries.
 #[must_use]
 pub fn fingerprint(spec: &PrivacyDataStoreSpec) -> Option<String> {
-    if spec.databases.is_empty() && spec.roles.is_empty() && spec.database.extensions.is_empty() {
+    if spec.databases.is_empty()
+        && spec.roles.is_empty()
+        && spec.database.extensions.is_empty()
+        && spec.database.locale.is_none()
+    {
         return None;
     }
     let mut extensions = spec.database.extensions.clone();
@@ -134,7 +181,10 @@ pub fn fingerprint(spec: &PrivacyDataStoreSpec) -> Option<String> {
         role.member_of.sort();
     }
     roles.sort_by(|a, b| a.name.cmp(&b.name));
-    let declarations = json!([extensions, databases, roles]);
+    let declarations = match &spec.database.locale {
+        None => json!([extensions, databases, roles]),
+        Some(locale) => json!([extensions, databases, roles, locale]),
+    };
     let digest = Sha256::digest(declarations.to_string().as_bytes());
     Some(hex::encode(&digest[..8]))
 }

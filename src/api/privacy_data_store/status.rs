@@ -532,6 +532,11 @@ pub struct InstanceStatus {
     #[schemars(length(max = 128))]
     pub signed_by: Option<String>,
 
+    /// Version to which the instance's Domicile release migrates the schemas of ledgers. Reported by the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub ledger_schema: Option<i32>,
+
     /// Unauthorized replication clients that connected to the instance within the last minute. Reported by the instance, which disconnects
     /// them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

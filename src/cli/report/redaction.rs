@@ -49,6 +49,11 @@ pub fn redacted_store_yaml(store: &PrivacyDataStore) -> anyhow::Result<String> {
             *value = json!(REDACTED);
         }
     }
+    for field in ["/podMetadata", "/secretMetadata", "/postgres/hba"] {
+        if let Some(value) = spec.pointer_mut(field) {
+            *value = json!(REDACTED);
+        }
+    }
     let clusters = spec.get_mut("clusters").and_then(Value::as_array_mut);
     for cluster in clusters.into_iter().flatten() {
         redact_network(cluster);
@@ -151,6 +156,9 @@ pub fn redact_names(text: &str, names: &BTreeSet<&str>) -> String {
     for name in names {
         let secret = format!("-role-{}", name.replace('_', "-"));
         text = text.replace(&secret, &format!("-role-{REDACTED}"));
+        if name.contains('-') {
+            text = text.replace(name, REDACTED);
+        }
     }
     let lines = text.split_inclusive('\n');
     lines

@@ -70,6 +70,9 @@ struct BatchProbe {
     backup_residue_days: Option<u32>,
     /// Whether backups are suspended, so that none is taken and none expires.
     backups_suspended: bool,
+    /// The days within which the store rewrites large tables, if it does.
+    rewrite_days: Option<u32>,
+    logs_statements: bool,
     /// Whether data remains, for each batch position.
     present: Vec<bool>,
 }
@@ -163,6 +166,14 @@ impl PostgreSqlConnector {
             has_sync_standbys: server_state.try_get(4).map_err(to_error)?,
             backup_residue_days: backup_days.and_then(|days| days.parse().ok()),
             backups_suspended: server_state.try_get(6).map_err(to_error)?,
+            rewrite_days: server_state
+                .try_get::<_, Option<&str>>(8)
+                .map_err(to_error)?
+                .and_then(|days| days.parse().ok()),
+            logs_statements: server_state
+                .try_get::<_, Option<&str>>(9)
+                .map_err(to_error)?
+                == Some("on"),
             present,
         })
     }
@@ -326,7 +337,24 @@ impl PostgreSqlConnector {
             }
             declared_days.unwrap_or(EXTERNAL_RESIDUE_DAYS)
         };
-        let days = match probe.backup_residue_days {
+        if probe.logs_statements {
+            evidence.record(Fact::StatementLogs(
+                "the store logs SQL statements, which can contain the data".into(),
+            ));
+        }
+        let rewrite_days = probe
+            .rewrite_days
+            .filter(|_| matches!(self.source, ConnectionSource::Store { .. }));
+        evidence.extend(rewrite_days.map(Fact::RewriteDays));
+        // Until the rewrite, base backups copy the free space of the tables.
+        let (days, delay) = (
+            days.max(rewrite_days.unwrap_or(0)),
+            rewrite_days.unwrap_or(0),
+        );
+        let days = match probe
+            .backup_residue_days
+            .map(|days| days.saturating_add(delay))
+        {
             Some(backup_days) => {
                 if probe.backups_suspended {
                     // It is unknown when these backups will expire.
@@ -393,6 +421,8 @@ mod tests {
             has_sync_standbys: false,
             backup_residue_days: None,
             backups_suspended: false,
+            rewrite_days: None,
+            logs_statements: false,
             present: Vec::new(),
         };
         let erased = |system: &str, lsn: &str| {

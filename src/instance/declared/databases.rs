@@ -8,13 +8,16 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::Context as _;
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::Client;
 use tracing::info;
 
 use super::DeclaredObjects;
+use crate::postgres::locale::{self, LOCALE_SQL};
 use crate::postgres::session::{execute, redact_error};
 use domicile_api::names::DECLARED_MARK;
+use domicile_api::privacy_data_store::DatabaseLocale;
 
 /// The result of reconciling the databases.
 pub(super) struct DatabaseReport {
@@ -62,13 +65,36 @@ pub(super) async fn reconcile(
     for (name, owner) in &desired.databases {
         let result = match observed.iter().find(|d| d.name == *name) {
             Some(existing) => update_existing(client, existing, owner.as_ref()).await,
-            None => create(client, name, owner.as_ref().unwrap_or(&desired.owner)).await,
+            None => {
+                create(
+                    client,
+                    name,
+                    owner.as_ref().unwrap_or(&desired.owner),
+                    desired.locales.get(name),
+                )
+                .await
+            }
         };
         match result {
             Ok(()) => drop(report.ready.insert(name.clone())),
             Err(e) => report
                 .errors
                 .push(format!("failed to create or update database {name}: {e:#}")),
+        }
+    }
+    for (name, desired) in &desired.locales {
+        let row = client
+            .query_opt(
+                &format!("SELECT {LOCALE_SQL} FROM pg_database d WHERE datname = $1::text::name"),
+                &[name],
+            )
+            .await;
+        let Some(row) = row.map_err(|e| redact_error(&e))? else {
+            continue;
+        };
+        let actual: DatabaseLocale = serde_json::from_value(row.try_get(0)?)?;
+        if !locale::satisfies(&actual, desired) {
+            report.errors.push(format!("database {name} has the locale {}, which PostgreSQL cannot change; correct its locale in the spec", serde_json::json!(actual)));
         }
     }
     let orphaned = observed.into_iter().filter(|d| {
@@ -103,15 +129,26 @@ async fn update_existing(
 }
 
 /// Creates a database, which accepts no connections until access has been restricted to its owner.
-async fn create(client: &Client, name: &str, owner: &str) -> anyhow::Result<()> {
+async fn create(
+    client: &Client,
+    name: &str,
+    owner: &str,
+    locale: Option<&DatabaseLocale>,
+) -> anyhow::Result<()> {
     info!(database = name, "creating a declared database");
     let (quoted, owner) = (escape_identifier(name), escape_identifier(owner));
     // Use `template0`, which accepts no connections. A session on the template would block the
     // copy.
     let sql = format!(
-        "CREATE DATABASE {quoted} OWNER {owner} TEMPLATE template0 ALLOW_CONNECTIONS false"
+        "CREATE DATABASE {quoted} OWNER {owner} TEMPLATE template0 ALLOW_CONNECTIONS false{}",
+        locale.map(locale::create_options).unwrap_or_default()
     );
-    execute(client, &sql).await?;
+    let created = execute(client, &sql).await;
+    if locale.is_some() {
+        created.context("check that the image has its locale")?;
+    } else {
+        created?;
+    }
     restrict_and_enable(client, name).await
 }
 

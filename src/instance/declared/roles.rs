@@ -108,7 +108,11 @@ pub(super) async fn reconcile(
     if desired.iter().any(|r| !observed.contains_key(&r.name)) {
         observed = query_roles(session, desired).await?;
     }
-    for role in desired {
+    let mut desired = desired.clone();
+    if desired.iter().any(|role| role.privileges.is_some()) {
+        observed = add_administrator_groups(session, &mut desired).await?;
+    }
+    for role in &desired {
         let Some(existing) = observed.get(&role.name) else {
             continue;
         };
@@ -147,6 +151,39 @@ pub(super) async fn reconcile(
         }
     }
     Ok(report)
+}
+
+/// Adds all application roles and the predefined roles for operations to each administrator's
+/// memberships, and returns the state of all roles involved.
+async fn add_administrator_groups(
+    session: &Session,
+    roles: &mut [DeclaredRole],
+) -> anyhow::Result<BTreeMap<String, ObservedRole>> {
+    // Members of an administrator are left out, because memberships cannot form a cycle.
+    const GROUPS_SQL: &str = "SELECT g.rolname::text FROM pg_roles g \
+        WHERE (g.rolname !~ '^(pg_|domicile)|,' OR g.rolname IN ('pg_monitor', 'pg_signal_backend', 'pg_checkpoint')) AND NOT EXISTS \
+          (SELECT FROM pg_roles a WHERE a.rolname = ANY (string_to_array($1, ',')::name[]) AND pg_has_role(g.oid, a.oid, 'MEMBER'))";
+    let names = Vec::from_iter(
+        roles
+            .iter()
+            .filter(|role| role.privileges.is_some())
+            .map(|role| role.name.as_str()),
+    );
+    let rows = session.query(GROUPS_SQL, &[&names.join(",")]).await?;
+    let mut groups: Vec<String> = rows
+        .iter()
+        .map(|row| row.try_get(0))
+        .collect::<Result<_, _>>()?;
+    let candidates = DeclaredRole {
+        member_of: groups.clone(),
+        ..DeclaredRole::default()
+    };
+    let observed = query_roles(session, &[roles, &[candidates][..]].concat()).await?;
+    groups.retain(|name| observed.get(name).is_some_and(|group| !group.privileged));
+    for role in roles.iter_mut().filter(|role| role.privileges.is_some()) {
+        role.member_of.extend(groups.clone());
+    }
+    Ok(observed)
 }
 
 /// Creates a role, which cannot log in until it has a password.

@@ -44,7 +44,7 @@ impl Manager {
             .unwrap_or_else(|| "postgres".to_owned());
         let write =
             |name: &str, text: String| files::replace(&conf.join(name), text.as_bytes(), 0o600);
-        write("pg_hba.conf", hba::render_hba_conf())?;
+
         write(
             "pg_ident.conf",
             hba::render_ident_conf(&self.context.config.store, &user),

@@ -24,7 +24,7 @@ use crate::postgres::roles::AppliedCredentials;
 use crate::postgres::settings::{self, ConfigurationInput};
 use crate::postgres::usage::{self, ResourceUsage};
 use crate::postgres::volume_growth::{GrowthTracker, VolumeUsage};
-use crate::postgres::{roles, server_status, wal_size};
+use crate::postgres::{hba, roles, server_status, wal_size};
 use crate::replication::unauthorized_clients::UnauthorizedClientDetector;
 use crate::{agent, declared, drills, residue, workflows};
 use domicile_shared::files;
@@ -262,12 +262,21 @@ impl Manager {
 
     // --- configuration
 
-    /// Writes `postgresql.conf` if its content has changed, and returns whether it has.
+    /// Writes `postgresql.conf` and `pg_hba.conf` if their content has changed, and returns whether it has.
     pub(super) fn write_conf(&mut self, mode: RunMode) -> std::io::Result<bool> {
         let Some(Ok(binaries)) = &self.disk.binaries else {
             return Ok(false);
         };
         let backups = self.journal_settings();
+        let postgres = self
+            .store_cache
+            .store
+            .as_ref()
+            .map(|store| &store.spec.postgres);
+        self.context
+            .log_events
+            .set_forwards_statements(postgres.is_some_and(|p| p.personal_data_in_logs.is_some()));
+        let hba_conf = hba::render_hba_conf(postgres.map_or(&[], |p| &p.hba));
         let text = settings::render(&ConfigurationInput {
             major: binaries.major,
             instance: &self.context.config.instance,
@@ -290,12 +299,20 @@ impl Manager {
             primary_minimums: &self.maintenance.primary_minimums,
             stat_statements_enabled: self.maintenance.stat_statements_enabled,
             standby_slots: self.slot_sync.standby_slots.as_ref(),
+            rewrite_days: self.maintenance.residue.rewrite_days(),
         });
-        let (text, fingerprint) = settings::append_fingerprint(text);
+        let (_, hba_fingerprint) = settings::append_fingerprint(hba_conf.clone());
+        let (text, fingerprint) =
+            settings::append_fingerprint(format!("{text}# pg_hba.conf: {hba_fingerprint}\n"));
         if text == self.maintenance.conf {
             return Ok(false);
         }
         let path = self.context.config.run_dir.join("conf/postgresql.conf");
+        files::replace(
+            &path.with_file_name("pg_hba.conf"),
+            hba_conf.as_bytes(),
+            0o600,
+        )?;
         files::replace(&path, text.as_bytes(), 0o600)?;
         (self.maintenance.conf, self.maintenance.conf_fingerprint) = (text, fingerprint);
         (
@@ -626,6 +643,12 @@ impl Manager {
             RunMode::Primary => {
                 let headroom = self.write_headroom(server_status);
                 let cleaner = &mut self.maintenance.residue;
+                cleaner.set_window(
+                    self.store_cache
+                        .store
+                        .as_ref()
+                        .and_then(|store| store.spec.maintenance_window.as_ref()),
+                );
                 cleaner.tick(
                     &desired,
                     &socket,

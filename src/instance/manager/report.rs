@@ -465,6 +465,7 @@ impl Manager {
             pending_decrease: self.parameters.is_decrease_pending().then_some(true),
             parameters: Some(self.parameters.loaded_fingerprint().to_owned()),
             parameters_trouble: self.parameters_error(),
+            ledger_schema: Some(domicile_ledger::migrate::SCHEMA_VERSION),
             feature_level: Some(feature_level::CURRENT),
             ..InstanceStatus::default()
         }

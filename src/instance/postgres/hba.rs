@@ -7,12 +7,14 @@
 use super::conninfo::DATABASE;
 use domicile_api::names::rights::GROUP_ROLE;
 use domicile_api::names::{REPLICATION_ROLE, SUPERUSER, drills};
+use domicile_api::privacy_data_store::{HbaMethod, HbaRule};
 use domicile_coordination::schema;
 use domicile_shared::postgres::local::{CLEANUP_ROLE, Login, REPLAY_ROLE};
 
-/// Renders `pg_hba.conf`, which is the same for every instance.
+/// Renders `pg_hba.conf`, which is the same for every instance. The user's `rules` follow the lines
+/// that decide on replication and on Domicile's roles, and so cannot affect them.
 #[must_use]
-pub fn render_hba_conf() -> String {
+pub fn render_hba_conf(rules: &[HbaRule]) -> String {
     format!(
         "# Written by Domicile; changes are overwritten.\n\
          # This instance's manager only, known by its operating system user.\n\
@@ -38,11 +40,42 @@ pub fn render_hba_conf() -> String {
          # The operators of a multi-cluster store: by certificate, and only to the coordination database.\n\
          hostssl {coordination} {operator} all cert\n\
          host all {operator} all reject\n\
-         hostssl all all all scram-sha-256\n",
+         {rules}hostssl all all all scram-sha-256\n",
+        rules = String::from_iter(rules.iter().filter_map(render_rule)),
         coordination = schema::DATABASE,
         operator = schema::ROLE,
         drills = drills::GROUP_ROLE
     )
+}
+
+/// PostgreSQL would not start with an invalid address. Such a rule admits no client, or rejects all.
+fn render_rule(rule: &HbaRule) -> Option<String> {
+    let list = |names: &[String]| match names {
+        [] => "all".to_owned(),
+        // Quotes disable keywords such as `replication`.
+        _ => Vec::from_iter(
+            names
+                .iter()
+                .map(|name| format!("\"{}\"", name.replace(['"', '/', '\\', '\n', '\r'], ""))),
+        )
+        .join(","),
+    };
+    let method = match rule.method {
+        HbaMethod::Reject => "reject",
+        _ if !rule.has_valid_address() => return None,
+        HbaMethod::Password => "scram-sha-256",
+        HbaMethod::Certificate => "cert",
+    };
+    let address = rule
+        .address
+        .as_deref()
+        .filter(|_| rule.has_valid_address())
+        .unwrap_or("all");
+    Some(format!(
+        "hostssl {} {} {address} {method}\n",
+        list(&rule.databases),
+        list(&rule.roles)
+    ))
 }
 
 /// Renders `pg_ident.conf`, which maps the instance manager's `os_user` to its logins, the
@@ -88,7 +121,7 @@ mod tests {
 
     #[test]
     fn renders_hba_rules_in_order() {
-        let rules: Vec<_> = render_hba_conf()
+        let rules: Vec<_> = render_hba_conf(&[])
             .lines()
             .filter(|l| !l.starts_with('#'))
             .map(str::to_owned)

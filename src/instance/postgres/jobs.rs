@@ -353,8 +353,9 @@ pub async fn validate_parameters(
     let mut parameters = requested.clone();
     let libraries = parameters.remove(LIBRARIES).unwrap_or_default();
     let (mut candidates, reserved) = settings::filter_user_parameters(&parameters);
-    let (available, missing): (Vec<&str>, Vec<&str>) = settings::parse_library_list(&libraries)
-        .partition(|library| context.binaries.has_library(library));
+    let (available, missing): (Vec<&str>, Vec<&str>) =
+        settings::parse_library_list(&libraries, &requested)
+            .partition(|library| context.binaries.has_library(library));
     if !available.is_empty() {
         candidates.insert(LIBRARIES.to_owned(), available.join(", "));
     }

@@ -3,7 +3,8 @@
 //!
 //! Error messages can quote values ("invalid input syntax for type date: ..."), so errors of client
 //! backends are logged with their SQLSTATE only. Messages of PostgreSQL's own processes are logged
-//! in full. Statements and error details are never forwarded, and long lines are truncated. The
+//! in full. Error details are never forwarded, statements only with the user's acknowledgment,
+//! and long lines are truncated. The
 //! forwarder blocks PostgreSQL no longer than a write to the manager's own output takes.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -34,6 +35,7 @@ const CANCELED_COMMIT_WARNING: &str =
 pub struct LogEvents {
     wal_removed_at: Mutex<Option<Instant>>,
     disk_full: AtomicBool,
+    forwards_statements: AtomicBool,
     client_errors: AtomicU64,
     canceled_commits: AtomicU64,
     last_fatal: Mutex<Option<String>>,
@@ -42,6 +44,11 @@ pub struct LogEvents {
 }
 
 impl LogEvents {
+    pub fn set_forwards_statements(&self, is_acknowledged: bool) {
+        self.forwards_statements
+            .store(is_acknowledged, Ordering::Relaxed);
+    }
+
     /// Returns whether the upstream recently reported that it has removed WAL that this standby
     /// needs.
     pub fn is_wal_removed(&self) -> bool {
@@ -158,6 +165,8 @@ struct LogRecord<'a> {
     /// The SQLSTATE.
     code: &'a str,
     backend: &'a str,
+    /// `ROLE/DATABASE`, if statements are logged.
+    login: &'a str,
     severity: &'a str,
     text: &'a str,
 }
@@ -168,11 +177,13 @@ fn parse_record(line: &str) -> Option<LogRecord<'_>> {
     let (pid, rest) = rest.split_once(' ')?;
     let (code, rest) = rest.split_once(' ')?;
     let (backend, rest) = rest.strip_prefix('[')?.split_once("] ")?;
+    let (backend, login) = backend.split_once('/').unwrap_or((backend, ""));
     let (severity, text) = rest.split_once(':')?;
     (pid.bytes().all(|b| b.is_ascii_digit()) && code.len() == 5).then_some(LogRecord {
         pid,
         code,
         backend,
+        login,
         severity,
         text: text.trim_start(),
     })
@@ -198,6 +209,34 @@ fn is_system_process(backend: &str) -> bool {
     )
 }
 
+/// The session whose statement or plan is being forwarded.
+struct LoggedSession {
+    pid: String,
+    role: String,
+    database: String,
+}
+
+impl LoggedSession {
+    /// Domicile's own statements are left out, because they hold the identifiers of erased data subjects.
+    fn of(record: &LogRecord<'_>) -> Option<Self> {
+        let (role, database) = record.login.split_once('/')?;
+        let is_own = domicile_api::names::is_internal(role) || role.starts_with("domicile_");
+        (record.backend == "client backend"
+            && matches!(record.severity, "LOG" | "NOTICE" | "INFO")
+            && !is_own)
+            .then(|| Self {
+                pid: record.pid.to_owned(),
+                role: role.to_owned(),
+                database: database.to_owned(),
+            })
+    }
+
+    /// Support reports omit records that have the field `role`.
+    fn log(&self, text: &str) {
+        info!(target: "postgres", pid = self.pid, role = self.role, database = self.database, "{text}");
+    }
+}
+
 /// Forwards PostgreSQL's output to the manager's log until the stream ends.
 pub async fn forward_output(output: impl AsyncRead + Unpin, events: Arc<LogEvents>) {
     let mut reader = BufReader::with_capacity(4 << 10, output);
@@ -209,15 +248,23 @@ pub async fn forward_output(output: impl AsyncRead + Unpin, events: Arc<LogEvent
     // Unstructured output before the first log record comes from the dynamic loader and is safe to
     // log. Later it can be a memory context dump, which quotes statements.
     let mut logging_started = false;
+    let mut session: Option<LoggedSession> = None;
     while let Ok(true) = read_line(&mut reader, &mut line).await {
         let text = String::from_utf8_lossy(&line);
         if let Some(rest) = text.strip_prefix('\t') {
             if forward_continuation {
                 info!(target: "postgres", "{rest}");
+            } else if let Some(session) = &session {
+                session.log(rest);
             }
             continue;
         }
-        match parse_record(&text) {
+        let record = parse_record(&text);
+        session = record
+            .as_ref()
+            .filter(|_| events.forwards_statements.load(Ordering::Relaxed))
+            .and_then(LoggedSession::of);
+        match record {
             Some(record) => {
                 logging_started = true;
                 events.observe(&record);
@@ -226,6 +273,8 @@ pub async fn forward_output(output: impl AsyncRead + Unpin, events: Arc<LogEvent
                     forward_continuation = false;
                 } else if forward_continuation {
                     log_record(&record, record.text);
+                } else if let Some(session) = &session {
+                    session.log(record.text);
                 } else {
                     log_client_error(&record, &events, &mut client_limiter);
                 }

@@ -189,17 +189,21 @@ pub async fn ensure_database(session: &Session, database: &Database) -> anyhow::
     }
     // The role also shows that no earlier release has written this database's erasure journal.
     session.execute(&ensure_role_sql(Login::Cleanup)).await?;
+    let locale = database.locale.as_ref().map(|locale| {
+        format!(
+            " TEMPLATE template0{}",
+            super::locale::create_options(locale)
+        )
+    });
     // `CREATE DATABASE` copies files and can exceed the normal statement timeout.
     session
         .execute_with_timeout(
             &format!(
-                "CREATE DATABASE {} OWNER {}",
-                escape_identifier(&database.name),
-                escape_identifier(&database.owner)
+                "CREATE DATABASE {} OWNER {}{}", escape_identifier(&database.name), escape_identifier(&database.owner), locale.unwrap_or_default()
             ),
             std::time::Duration::from_secs(60),
         )
-        .await
+        .await.context("failed to create the application's database (if spec.database.locale is set, check that the image has that locale)")
 }
 
 /// Changes the owner of the application's database back to `spec.database.owner`. `REASSIGN OWNED`
@@ -249,6 +253,7 @@ mod tests {
     fn rejects_reserved_names() {
         let validate = |name: &str, owner: &str| {
             validate_names(&Database {
+                locale: None,
                 name: name.into(),
                 owner: owner.into(),
                 password_secret_ref: None,

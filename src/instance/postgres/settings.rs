@@ -2,8 +2,8 @@
 //! fixed settings, and its include file `upstream.conf`, which sets `primary_conninfo`.
 //!
 //! Rendering is deterministic, so changes are detected by comparing the output. User parameters
-//! cannot weaken durability or TLS, and cannot enable the logging of statement text, which may
-//! contain personal data.
+//! cannot weaken durability or TLS, and enable the logging of statements only with the
+//! acknowledgment that logs may hold personal data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 use super::stat_statements;
 use super::wal_size::WalBudget;
 use domicile_api::names;
-use domicile_api::parameters::{self, LIBRARIES, LOGGING_LIBRARIES};
+use domicile_api::parameters::{self, HBA_RULES, LIBRARIES, LOGGING_LIBRARIES, STATEMENT_LOGGING};
 
 pub use domicile_api::parameters::{RESERVED, is_reserved};
 
@@ -51,6 +51,8 @@ pub const BACKUP_EXPIRY_DAYS_SETTING: &str = "domicile.backups_gone_after_days";
 /// wait for it.
 pub const BACKUPS_SUSPENDED_SETTING: &str = "domicile.backups_rest";
 
+/// The custom setting with the number of days within which large tables are rewritten after an erasure.
+const REWRITE_DAYS_SETTING: &str = "domicile.rewrite_days";
 /// The custom setting with the fingerprint of the file, which shows which version PostgreSQL has
 /// loaded.
 const FINGERPRINT_SETTING: &str = "domicile.configuration";
@@ -107,6 +109,8 @@ pub struct ConfigurationInput<'a> {
     pub stat_statements_enabled: bool,
     /// The physical slots that consumers of failover slots wait for. `None` disables slot synchronization.
     pub standby_slots: Option<&'a BTreeSet<String>>,
+    /// The number of days within which large tables are rewritten, if they are.
+    pub rewrite_days: Option<u32>,
 }
 
 /// Returns the timeout of replication connections, in seconds. It is twice the failure detection
@@ -126,14 +130,15 @@ pub fn filter_user_parameters(
 ) -> (BTreeMap<String, String>, Vec<String>) {
     let mut allowed = BTreeMap::new();
     let mut ignored = Vec::new();
-    for (name, value) in user {
+    let may_log = user.contains_key(STATEMENT_LOGGING);
+    for (name, value) in user.iter().filter(|(name, _)| *name != HBA_RULES) {
         let lower = name.to_ascii_lowercase();
         let managed = stat_statements::FIXED_SETTINGS
             .iter()
             .any(|(managed, _)| *managed == lower);
         if managed
-            || is_reserved(&lower)
-            || lower.starts_with("domicile.")
+            || is_reserved(&lower) && !(may_log && parameters::logs_statements(name))
+            || lower.starts_with("domicile.") && name != STATEMENT_LOGGING
             || !is_valid_parameter_name(name)
             || value.contains(['\n', '\r', '\0'])
         {
@@ -278,8 +283,8 @@ fn preload_libraries(input: &ConfigurationInput<'_>) -> String {
         .user_parameters
         .get(LIBRARIES)
         .map_or("", String::as_str);
-    let requested =
-        parse_library_list(requested).filter(|library| *library != stat_statements::LIBRARY);
+    let requested = parse_library_list(requested, input.user_parameters)
+        .filter(|library| *library != stat_statements::LIBRARY);
     builtin
         .into_iter()
         .chain(requested)
@@ -287,11 +292,15 @@ fn preload_libraries(input: &ConfigurationInput<'_>) -> String {
         .join(", ")
 }
 
-/// Parses a comma-separated library list. Libraries that log statements are dropped, even if the
-/// API server admitted them.
-pub fn parse_library_list(libraries: &str) -> impl Iterator<Item = &str> {
+/// Parses a comma-separated library list. Libraries that log statements are dropped unless the
+/// `user` parameters have the acknowledgment.
+pub fn parse_library_list<'a>(
+    libraries: &'a str,
+    user: &BTreeMap<String, String>,
+) -> impl Iterator<Item = &'a str> + use<'a> {
+    let may_log = user.contains_key(STATEMENT_LOGGING);
     let names = libraries.split(',').map(str::trim);
-    names.filter(|name| !name.is_empty() && !LOGGING_LIBRARIES.contains(name))
+    names.filter(move |name| !name.is_empty() && (may_log || !LOGGING_LIBRARIES.contains(name)))
 }
 
 /// Returns the settings that the user's parameters cannot override.
@@ -385,6 +394,17 @@ fn fixed_settings(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)>
         ("cluster_name", input.instance.to_owned()),
         ("shared_preload_libraries", preload_libraries(input)),
     ]);
+    if input.user_parameters.contains_key(STATEMENT_LOGGING) {
+        settings.retain(|(name, _)| {
+            !(parameters::logs_statements(name) && input.user_parameters.contains_key(*name))
+        });
+        settings.push(("log_line_prefix", LOG_LINE_PREFIX.replace("%b", "%b/%u/%d")));
+    }
+    settings.extend(
+        input
+            .rewrite_days
+            .map(|days| (REWRITE_DAYS_SETTING, days.to_string())),
+    );
     if input.stat_statements_enabled {
         let stat_settings = stat_statements::FIXED_SETTINGS.iter();
         settings.extend(stat_settings.map(|(name, value)| (*name, (*value).to_owned())));

@@ -2,12 +2,14 @@
 //! after a privacy request has erased them.
 //!
 //! A small table is rewritten with `VACUUM FULL` if its lock is available immediately. A larger one
-//! gets a plain `VACUUM`. Planner statistics contain column values, so they are rebuilt.
+//! gets a plain `VACUUM`, and optionally a rewrite in the maintenance window.
+//! Planner statistics contain column values, so they are rebuilt.
 //! Materialized views that a `RightsWorkflow` (the configuration of erasures) lists are refreshed,
 //! concurrently if they have a unique index.
 //!
 //! Lock waits are short, because other sessions queue behind a waiting lock request. Exclusive
-//! locks are held for seconds at most, and long statements are canceled when they block other
+//! locks are held for seconds at most outside that window,
+//! and long statements are canceled when they block other
 //! sessions. No row content is read. The statements can run the code of a table's owner, so they do
 //! not use the superuser's connection.
 
@@ -54,6 +56,20 @@ impl CleanupStep {
         } else {
             name.clone()
         };
+        if let Some(deadline) = job.deadline.filter(|_| stage == CleanupStage::Vacuum) {
+            let remaining = deadline
+                .saturating_duration_since(Instant::now())
+                .as_millis()
+                .max(1);
+            return Self {
+                timeouts_sql: format!(
+                    "SET lock_timeout = '5s'; SET statement_timeout = {remaining}; SET vacuum_cost_delay = 0"
+                ),
+                sql: format!("VACUUM FULL {name}"),
+                exclusive: true,
+                next: Some(CleanupStage::Analyze),
+            };
+        }
         let (timeouts_sql, sql, exclusive, next) = match stage {
             CleanupStage::Refresh if job.table.has_unique_index => {
                 let sql = format!("REFRESH MATERIALIZED VIEW CONCURRENTLY {name}");
@@ -363,6 +379,7 @@ mod tests {
     #[test]
     fn cleans_parent_table_without_its_children() {
         let mut job = CleanupJob {
+            deadline: None,
             table: TableInfo {
                 oid: 1,
                 name: "public.visit".into(),

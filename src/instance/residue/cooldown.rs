@@ -15,7 +15,9 @@ const EXCLUSIVE_TIME_PER_POLL: Duration = Duration::from_millis(100);
 const MIN_COOLDOWN_POLLS: u32 = 5;
 /// The longest cooldown, in poll intervals. It ensures that data erased in the meantime is removed
 /// within a day.
-pub const MAX_COOLDOWN_POLLS: u32 = 240;
+pub const MAX_COOLDOWN_POLLS: u32 = 1440;
+/// The longest cooldown that failures alone cause.
+const MAX_RETRY_POLLS: u32 = 240;
 
 /// The time that a cleanup took, by its effect on other sessions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -72,7 +74,7 @@ impl Cooldown {
         let cost = durations.concurrent.as_millis() / CONCURRENT_TIME_PER_POLL.as_millis()
             + durations.exclusive.as_millis() / EXCLUSIVE_TIME_PER_POLL.as_millis();
         let polls = u32::try_from(cost).unwrap_or(MAX_COOLDOWN_POLLS);
-        let min_polls = (MIN_COOLDOWN_POLLS << self.failed_attempts.min(6)).min(MAX_COOLDOWN_POLLS);
+        let min_polls = (MIN_COOLDOWN_POLLS << self.failed_attempts.min(6)).min(MAX_RETRY_POLLS);
         self.ends_at = Some(now + poll_interval * polls.clamp(min_polls, MAX_COOLDOWN_POLLS));
     }
 }

@@ -91,7 +91,9 @@ impl Headroom {
     /// Returns whether `job` would exceed this poll's rewrite budget.
     #[must_use]
     pub fn exceeds_budget(job: &CleanupJob, rewritten_bytes: u64) -> bool {
-        job.is_rewrite() && rewritten_bytes + job.table.bytes > MAX_REWRITE_BYTES_PER_POLL
+        job.deadline.is_none()
+            && job.is_rewrite()
+            && rewritten_bytes + job.table.bytes > MAX_REWRITE_BYTES_PER_POLL
     }
 }
 
@@ -104,6 +106,7 @@ mod tests {
 
     fn job(stage: CleanupStage, megabytes: u64, rewritable: bool) -> CleanupJob {
         CleanupJob {
+            deadline: None,
             table: TableInfo {
                 oid: 1,
                 name: "public.t".into(),

@@ -97,7 +97,7 @@ pub async fn poll_and_clean(
             continue;
         }
         let mut blocker = headroom.find_blocker(&job, rewritten_bytes);
-        if blocker.is_none() && job.stage == CleanupStage::Vacuum {
+        if blocker.is_none() && job.stage == CleanupStage::Vacuum && job.deadline.is_none() {
             blocker = find_xmin_holder(client, job.xid_horizon, false).await?;
         }
         if let Some(blocker) = blocker {

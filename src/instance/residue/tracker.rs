@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::cooldown::{CleanupDurations, Cooldown};
+use super::rewrite_window::{DeferredRewrite, RewriteWindow};
 use super::statistics::StatisticsTracker;
 use domicile_api::privacy_data_store::MAX_TABLE_REWRITE_BYTES;
 
@@ -21,6 +22,7 @@ const MAX_REWRITE_ATTEMPTS: u32 = 3;
 const VACUUM_ONLY_MESSAGE: &str = "the table is in use, so only a plain VACUUM could run, which does not remove all erased bytes; run VACUUM FULL \
     during a maintenance window";
 
+const MISSED_WINDOW_MESSAGE: &str = "the table was not rewritten in the last maintenance window; lengthen the window, or run VACUUM FULL";
 /// The longest delay with which sessions flush their cumulative statistics.
 pub const STATS_FLUSH_DELAY: Duration = Duration::from_secs(60);
 
@@ -79,6 +81,8 @@ pub struct CleanupJob {
     pub rewritable: bool,
     /// Number of consecutive failures.
     pub failures: u32,
+    /// The end of the maintenance window, for a rewrite in that window.
+    pub deadline: Option<Instant>,
 }
 
 impl CleanupJob {
@@ -99,7 +103,10 @@ impl CleanupJob {
     #[must_use]
     pub fn runs_inline(&self) -> bool {
         let standalone = self.table.kind != TableKind::Partitioned && !self.table.has_children;
-        self.stage != CleanupStage::Refresh && self.rewritable && standalone
+        self.stage != CleanupStage::Refresh
+            && self.rewritable
+            && standalone
+            && self.deadline.is_none()
     }
 }
 
@@ -156,6 +163,8 @@ struct TrackedTable {
     vacuum_only: bool,
     /// The relfilenode in which a plain `VACUUM` may have left erased bytes, and since when.
     vacuum_residue: Option<(u32, Instant)>,
+    deferred: DeferredRewrite,
+    rewrite_cooldown: Cooldown,
 }
 
 /// The cleanup state of all tables that workflows erase from.
@@ -174,13 +183,48 @@ pub struct CleanupTracker {
     /// When the erasure count last changed or a table was last cleaned. Further erasures may not
     /// show in the table's counters yet.
     last_activity: Option<Instant>,
+    window: Option<RewriteWindow>,
 }
 
 impl CleanupTracker {
+    pub fn set_window(&mut self, window: Option<RewriteWindow>, now: Instant) {
+        self.window = window;
+        for tracked in self.tables.values_mut() {
+            tracked.deferred.observe_window(window);
+            // Inspect the tables even if nothing is written.
+            if tracked.deferred.deadline(window, now).is_some() {
+                self.last_activity = Some(now);
+            }
+        }
+    }
+
+    /// Returns the days within which large tables are rewritten, unless a rewrite is overdue.
+    #[must_use]
+    pub fn rewrite_days(&self) -> Option<u32> {
+        self.window
+            .filter(|_| !self.has_missed_rewrite())
+            .map(|window| window.bound_days)
+    }
+
+    fn has_missed_rewrite(&self) -> bool {
+        self.tables
+            .values()
+            .any(|tracked| tracked.deferred.is_missed(self.window))
+    }
+
+    #[must_use]
+    pub fn has_due_rewrite(&self, now: Instant) -> bool {
+        self.tables
+            .values()
+            .any(|tracked| tracked.deferred.deadline(self.window, now).is_some())
+    }
+
     /// Returns whether any cleanup is pending, so that a poll is needed even without new WAL.
     #[must_use]
     pub fn has_pending_work(&self) -> bool {
-        self.statistics.is_pending() || self.tables.values().any(|t| t.pending.is_some())
+        self.statistics.is_pending()
+            || self.has_missed_rewrite()
+            || self.tables.values().any(|t| t.pending.is_some())
     }
 
     /// Records the current erasure count. Returns whether the tables must be inspected, because
@@ -232,6 +276,7 @@ impl CleanupTracker {
             tracked.vacuum_residue = tracked
                 .vacuum_residue
                 .filter(|(relfilenode, _)| *relfilenode == table.relfilenode);
+            tracked.deferred.observe_file(table.relfilenode);
             let counters = (erasure_count, table.changed_rows);
             let stage = match table.kind {
                 TableKind::MaterializedView => CleanupStage::Refresh,
@@ -289,6 +334,26 @@ impl CleanupTracker {
             .iter()
             .filter_map(|table| {
                 let tracked = self.tables.get(&table.oid)?;
+                let awaits_refresh = tracked
+                    .pending
+                    .as_ref()
+                    .is_some_and(|p| p.stage == CleanupStage::Refresh);
+                if let Some(deadline) = tracked
+                    .deferred
+                    .deadline(self.window, now)
+                    .filter(|_| !awaits_refresh)
+                {
+                    // The plain `VACUUM` has already waited for older transactions. Later erasures stay pending.
+                    let job = CleanupJob {
+                        table: table.clone(),
+                        stage: CleanupStage::Vacuum,
+                        xid_horizon: 0,
+                        rewritable: true,
+                        failures: 0,
+                        deadline: Some(deadline),
+                    };
+                    return tracked.rewrite_cooldown.has_elapsed(now).then_some(job);
+                }
                 let pending = tracked.pending.as_ref()?;
                 let waited = now.saturating_duration_since(pending.detected_at) >= poll_interval;
                 let is_due = (pending.stage == CleanupStage::Refresh || waited)
@@ -299,6 +364,7 @@ impl CleanupTracker {
                     xid_horizon: pending.xid_horizon,
                     rewritable: table.bytes <= MAX_TABLE_REWRITE_BYTES && !tracked.vacuum_only,
                     failures: tracked.cooldown.failures(),
+                    deadline: None,
                 })
             })
             .collect();
@@ -326,6 +392,26 @@ impl CleanupTracker {
         };
         let vacuumed = job.stage <= CleanupStage::Vacuum
             && progress.remaining.is_none_or(|s| s > CleanupStage::Vacuum);
+        if job.deadline.is_some() {
+            if vacuumed
+                || progress
+                    .failure
+                    .as_ref()
+                    .is_some_and(|(_, timed_out)| *timed_out)
+            {
+                tracked.deferred.record_lock(self.window);
+            }
+            tracked.rewrite_cooldown.record_success(
+                CleanupDurations::default(),
+                poll_interval,
+                now,
+            );
+            tracked.blocker = progress.failure.map(|(reason, _)| reason);
+            return;
+        }
+        if vacuumed && !job.rewritable {
+            tracked.deferred.record_vacuum(job.table.relfilenode);
+        }
         if vacuumed && tracked.vacuum_only {
             tracked.vacuum_residue = tracked
                 .vacuum_residue
@@ -403,8 +489,13 @@ impl CleanupTracker {
                 .is_some_and(|e| is_overdue(e.detected_at) || refresh_failing(e));
             let residue_overdue = tracked
                 .vacuum_residue
-                .is_some_and(|(_, since)| is_overdue(since));
-            let reason = tracked.blocker.as_deref().filter(|_| pending_overdue);
+                .is_some_and(|(_, since)| is_overdue(since) && self.window.is_none());
+            let is_missed = tracked.deferred.is_missed(self.window);
+            let reason = tracked
+                .blocker
+                .as_deref()
+                .filter(|_| pending_overdue || is_missed)
+                .or(is_missed.then_some(MISSED_WINDOW_MESSAGE));
             if let Some(reason) = reason.or(residue_overdue.then_some(VACUUM_ONLY_MESSAGE)) {
                 let message = format!(
                     "erased data remains in the data files of {}: {reason}",

@@ -15,7 +15,7 @@ use domicile_coordination::store_declaration::{self, StoreDeclaration};
 
 /// The fields that affect the whole store. The others, such as images, resources, credentials and
 /// the pooler, may differ between clusters.
-const COMPARED_FIELDS: [&str; 13] = [
+const COMPARED_FIELDS: [&str; 16] = [
     "/database/name",
     "/database/owner",
     "/databases",
@@ -23,6 +23,9 @@ const COMPARED_FIELDS: [&str; 13] = [
     "/durability",
     "/failover",
     "/postgres/parameters",
+    "/postgres/hba",
+    "/postgres/personalDataInLogs",
+    "/maintenanceWindow",
     "/backup/locationRef",
     "/backup/schedule",
     "/backup/keepDays",

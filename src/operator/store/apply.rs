@@ -16,7 +16,6 @@ use serde_json::{Value, json};
 
 use std::collections::BTreeMap;
 
-use super::build::SAFE_TO_EVICT_ANNOTATION;
 use super::controller_state::StoreControllerState;
 use super::failover_events::FailoverEvent;
 use super::step::{ObjectKind, Step};
@@ -171,7 +170,11 @@ impl StepExecutor<'_> {
                 )
                 .await
             }
-            Step::RevokeSafeToEvict { name, uid } => self.revoke_safe_to_evict(name, uid).await,
+            Step::PatchMetadata {
+                object,
+                name,
+                metadata,
+            } => self.patch_metadata(*object, name, metadata).await,
             Step::MakePvcPermanent { name, uid } => {
                 self.annotate_pvc(name, uid, &BTreeMap::from([(labels::SPARE, None)]))
                     .await
@@ -285,12 +288,21 @@ impl StepExecutor<'_> {
         merge_patch("annotate the PVC", &api, name, patch).await
     }
 
-    async fn revoke_safe_to_evict(&self, name: &str, uid: &str) -> anyhow::Result<()> {
-        let annotations = json!({ SAFE_TO_EVICT_ANNOTATION: null });
-        let patch = Patch::Merge(json!({ "metadata": { "uid": uid, "annotations": annotations } }));
-        let (api, params) = (self.api(ObjectKind::Pod), PatchParams::default());
-        match call_api("annotate the Pod", api.patch(name, &params, &patch)).await {
-            // An earlier step may have deleted the pod.
+    async fn patch_metadata(
+        &self,
+        object: ObjectKind,
+        name: &str,
+        metadata: &Value,
+    ) -> anyhow::Result<()> {
+        let patch = Patch::Merge(json!({ "metadata": metadata }));
+        let (api, params) = (self.api(object), PatchParams::default());
+        match call_api(
+            "update the labels and annotations",
+            api.patch(name, &params, &patch),
+        )
+        .await
+        {
+            // An earlier step may have deleted the object.
             Err(error) if !is_not_found(&error) => Err(error),
             _ => Ok(()),
         }

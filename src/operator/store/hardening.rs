@@ -35,6 +35,18 @@ pub fn condition(store: &PrivacyDataStore, primary: &str) -> Option<ConditionDra
             .flatten()
             .map(|message| Problem::new(reasons::UNSAFE_PRIVILEGES, message.clone())),
     );
+    if store.spec.pooler.is_some()
+        && store
+            .spec
+            .postgres
+            .hba
+            .iter()
+            .any(|rule| rule.address.is_some())
+    {
+        let message = "spec.postgres.hba restricts addresses, but clients of the pooler have the pooler's address: restrict those with a \
+                       NetworkPolicy instead";
+        problems.push(Problem::new(reasons::UNSAFE_PRIVILEGES, message.to_owned()));
+    }
     if store.spec.database.owner.starts_with("domicile_") {
         problems.push(Problem {
             reason: reasons::RESERVED_NAME,

@@ -186,6 +186,7 @@ pub fn ensure_pvc_and_pod(
                 build::set_disk_env(&mut pod, &disk);
             }
             set_autoscaler_hints(&mut pod, input, pvc_bound);
+            super::custom_metadata::add_to_pod(&mut pod["metadata"], store);
             if restore_container::needs_restore(store, instance, leader.name) {
                 restore_container::add_restore_container(&mut pod, store, settings);
             }
@@ -231,9 +232,12 @@ pub fn revoke_safe_to_evict(input: &LifecycleInput<'_>, steps: &mut Vec<Step>) {
         let value = pod.annotations().get(build::SAFE_TO_EVICT_ANNOTATION);
         value.is_some_and(|value| value == "true")
     });
-    steps.extend(annotated.map(|pod| Step::RevokeSafeToEvict {
-        name: pod.name_any(),
-        uid: pod.uid().unwrap_or_default(),
+    steps.extend(annotated.map(|pod| {
+        Step::patch_metadata(
+            ObjectKind::Pod,
+            &pod.metadata,
+            json!({ "annotations": { build::SAFE_TO_EVICT_ANNOTATION: null } }),
+        )
     }));
 }
 

@@ -480,6 +480,10 @@ fn inspect_secrets(
             .collect(),
         proxy: find(&proxy_secret::name_for_store(store))
             .map(proxy_secret::Fingerprint::from_secret),
+        metadata: secrets
+            .iter()
+            .map(|secret| secret.metadata.clone())
+            .collect(),
         ..ObservedSecrets::default()
     };
     for secret in secrets {

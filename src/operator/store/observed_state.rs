@@ -121,6 +121,7 @@ pub struct ObservedSecrets {
     pub proxy: Option<proxy_secret::Fingerprint>,
     /// The UIDs of the store's Secrets, by name.
     pub uids: BTreeMap<String, String>,
+    pub metadata: Vec<kube::api::ObjectMeta>,
 }
 
 impl ObservedSecrets {

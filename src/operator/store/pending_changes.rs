@@ -90,9 +90,20 @@ pub fn needs_replacement(
     })
 }
 
+fn is_outdated(
+    store: &PrivacyDataStore,
+    instance: &Instance<'_>,
+    pod: &Pod,
+    settings: &Settings,
+) -> bool {
+    *instance
+        .pod_outdated
+        .get_or_init(|| has_other_template(store, instance, pod, settings))
+}
+
 /// Returns whether the pod was created from another template than the current one. Another
 /// spelling of the same image counts only if the pod cannot pull its image.
-fn is_outdated(
+pub(super) fn has_other_template(
     store: &PrivacyDataStore,
     instance: &Instance<'_>,
     pod: &Pod,
@@ -102,18 +113,16 @@ fn is_outdated(
         pod.annotations().get(labels::TEMPLATE_HASH)
             == Some(&build::pod_hash(store, &instance.placement, settings))
     };
-    *instance.pod_outdated.get_or_init(|| {
-        if is_created_from(store) {
-            return false;
-        }
-        // The pod's own image name is no guide, because an admission webhook may have rewritten it.
-        has_image_pull_error(pod)
-            || other_spelling(&store.spec.postgres.image).is_none_or(|image| {
-                let mut respelled = store.clone();
-                respelled.spec.postgres.image = image;
-                !is_created_from(&respelled)
-            })
-    })
+    if is_created_from(store) {
+        return false;
+    }
+    // The pod's own image name is no guide, because an admission webhook may have rewritten it.
+    has_image_pull_error(pod)
+        || other_spelling(&store.spec.postgres.image).is_none_or(|image| {
+            let mut respelled = store.clone();
+            respelled.spec.postgres.image = image;
+            !is_created_from(&respelled)
+        })
 }
 
 /// Returns whether the pod was created before the parameters last changed.

@@ -36,6 +36,7 @@ use super::removal::deletion_steps;
 use super::step::Step;
 use super::stop_limiter::StopMode;
 use super::validate::{ValidationInput, validate};
+use super::{custom_metadata, maintenance_window};
 use crate::common::metadata::is_paused;
 use crate::common::metrics::ResidencySummary;
 use crate::common::settings::Settings;
@@ -221,6 +222,14 @@ fn plan_phases(
         placed: &basis.placement.assignments,
         settings,
     };
+    let mut metadata_steps = Vec::new();
+    let window_start = maintenance_window::defer_restarts(
+        store,
+        &basis.instances,
+        settings,
+        now,
+        &mut metadata_steps,
+    );
     let removals = basis.removals(pods);
 
     let mut all_steps = Vec::new();
@@ -241,6 +250,8 @@ fn plan_phases(
     phases::keep_or_delete_pvcs(basis, workload, residency, now, steps);
     phases::report_outcomes(basis, observed.reported_failover_term, now, steps);
     revoke_safe_to_evict(&lifecycle, steps);
+    steps.append(&mut metadata_steps);
+    custom_metadata::plan_updates(store, pods, &secrets.metadata, steps);
 
     let instances = basis.instances_by_slot();
     let mut draft =
@@ -248,12 +259,27 @@ fn plan_phases(
     if store.metadata.deletion_timestamp.is_some() {
         assess::set_deletion_blocked(&mut draft, &observed.blockers.workflows);
     }
+    let ready = draft
+        .conditions
+        .iter_mut()
+        .find(|c| c.kind == domicile_api::conditions::READY);
+    if let Some((ready, start)) = ready.zip(window_start) {
+        ready.message += &format!(
+            "; the instances get the upgraded Domicile in the maintenance window at {start}"
+        );
+    }
     let tolerance_delay = violations.tolerated.remaining(now);
     let delays = [
         fencing_delay,
         rotation_delay,
         tolerance_delay,
         update.time_slot_delay,
+        window_start.map(|start| {
+            start
+                .duration_since(now)
+                .unsigned_abs()
+                .min(Duration::from_secs(60))
+        }),
     ];
     Plan {
         steps: all_steps,

@@ -139,6 +139,8 @@ fn deployment(
         ],
     });
     build::apply_pod_settings(&mut spec, store, settings);
+    let mut metadata = json!({ "labels": selector(&store_name), "annotations": { build::DISPOSABLE_VOLUMES_ANNOTATION: "bin" } });
+    super::custom_metadata::add_to_pod(&mut metadata, store);
     json!({
         "metadata": store_metadata(store, &names::pooler(&store_name), &[]),
         "spec": {
@@ -146,7 +148,7 @@ fn deployment(
             // A new pod must be ready before an old one is terminated.
             "strategy": { "type": "RollingUpdate", "rollingUpdate": { "maxUnavailable": 0, "maxSurge": 1 } },
             "template": {
-                "metadata": { "labels": selector(&store_name), "annotations": { build::DISPOSABLE_VOLUMES_ANNOTATION: "bin" } },
+                "metadata": metadata,
                 "spec": spec,
             },
         },

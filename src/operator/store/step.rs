@@ -109,8 +109,12 @@ pub enum Step {
     /// Removes the annotation that marks a PVC as that of a temporary standby (added for a node
     /// drain), because its instance has become a regular one.
     MakePvcPermanent { name: String, uid: String },
-    /// Removes the annotation that lets Cluster Autoscaler evict a pod.
-    RevokeSafeToEvict { name: String, uid: String },
+    /// Applies a merge patch to the labels and annotations of an object.
+    PatchMetadata {
+        object: ObjectKind,
+        name: String,
+        metadata: Box<Value>,
+    },
     /// Changes the zone label of an unbound PVC.
     SetPvcZone {
         name: String,
@@ -174,6 +178,20 @@ pub enum ObjectKind {
 }
 
 impl Step {
+    #[must_use]
+    pub fn patch_metadata(
+        object: ObjectKind,
+        current: &kube::api::ObjectMeta,
+        mut metadata: Value,
+    ) -> Self {
+        metadata["uid"] = current.uid.clone().into();
+        Self::PatchMetadata {
+            object,
+            name: current.name.clone().unwrap_or_default(),
+            metadata: Box::new(metadata),
+        }
+    }
+
     /// Returns the step that deletes an observed child object.
     #[must_use]
     pub fn delete_child(kind: ChildKind, object: &DynamicObject) -> Self {
@@ -319,8 +337,8 @@ impl fmt::Display for Step {
             Self::MakePvcPermanent { name, .. } => {
                 write!(f, "mark the temporary PVC {name} as permanent")
             }
-            Self::RevokeSafeToEvict { name, .. } => {
-                write!(f, "remove the safe-to-evict annotation from Pod {name}")
+            Self::PatchMetadata { name, .. } => {
+                write!(f, "update the labels and annotations of {name}")
             }
             Self::SetPvcZone { name, zone, .. } => {
                 write!(f, "move the unbound PVC {name} to zone {zone}")

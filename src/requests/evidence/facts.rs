@@ -137,6 +137,8 @@ facts! {
     BackupResidueDays(u32), backup_residue_days, "unreadableInBackupsAfterDays", "days until the data is unreadable in backups";
     RetainedVolumes(Vec<String>), retained_volumes, "staysInVolumes", "volumes that still hold the data";
     FreeSpaceResidue(Vec<String>), free_space_residue, "mayStayInFreeSpaceOf", "may stay in free space of";
+    RewriteDays(u32), rewrite_days, "tablesRewrittenWithinDays", "days until large tables are rewritten";
+    StatementLogs(String), statement_logs, "mayStayInLogs", "data may remain in logs";
     StaleViews(Vec<String>), stale_views, "mayStillBeShownBy", "may still be shown by";
     StaleViewsUnknown(String), stale_views_unknown, "mayStillBeShownBy", "may still be shown by";
     Assumption(String), assumption, "assumed", "assumption";

@@ -13,6 +13,7 @@ const RELEASED: &str = r#"[
       "rowKeys": {"id": "1"}}],
    "probed": {"readAt": "2027-01-01T00:00:02Z", "readFrom": "primary", "standbys": {"showIt": 1, "awayOrBehind": 0},
      "staysInVolumes": ["v"], "staysInBackups": "text", "unreadableInBackupsAfterDays": 9, "backups": "text",
+     "tablesRewrittenWithinDays": 9, "mayStayInLogs": "a",
      "mayStayInFreeSpaceOf": ["a"], "mayStillBeShownBy": ["v"], "notSearchedBy": {"a": ["email"]}}},
   {"standbys": "text", "residue": "text", "mayStillBeShownBy": "text", "replicas": "text", "binaryLogs": "text"},
   {"keys": {"a:{b}": 1}, "shards": [

@@ -159,6 +159,7 @@ impl StepOutcome {
                 }
                 BackupsSuspended(_) => self.leave_unbounded("suspended backups"),
                 RetainedVolumes(_) => self.leave_unbounded("retained volumes"),
+                StatementLogs(_) => self.leave_unbounded("database logs"),
                 FreeSpaceResidue(_) => self.leave_unbounded("free space of tables"),
                 StaleViews(_) | StaleViewsUnknown(_) => self.leave_unbounded("materialized views"),
                 // Only `residueDays` states that something removes the replicas.
@@ -191,6 +192,7 @@ impl StepOutcome {
                 | PurgeResidue(_)
                 | DefaultResidue(_)
                 | BackupResidueDays(_)
+                | RewriteDays(_)
                 | Assumption(_)
                 | Standbys(_)
                 | StandbysNote(_)

@@ -10,8 +10,7 @@
 use super::pinned;
 
 const SUPERUSER: &str = "postgres";
-/// The role of [`Login::Cleanup`]. The hyphen keeps it apart from the names that a store's spec
-/// accepts.
+/// The role of [`Login::Cleanup`]. A store's spec accepts no name with this prefix.
 pub const CLEANUP_ROLE: &str = "domicile-cleanup";
 /// The role of [`Login::Replay`].
 pub const REPLAY_ROLE: &str = "domicile-replay";
@@ -20,7 +19,12 @@ pub const REPLAY_ROLE: &str = "domicile-replay";
 const SESSION_OPTIONS: &str =
     "-c synchronous_commit=local -c lock_timeout=2s -c max_parallel_workers_per_gather=0";
 /// Settings that only a superuser may change. The other logins get them as defaults of their roles.
-pub const PRIVILEGED_SETTINGS: [(&str, &str); 6] = [
+pub const PRIVILEGED_SETTINGS: [(&str, &str); 11] = [
+    ("auto_explain.log_min_duration", "-1"),
+    ("pgaudit.log", "none"),
+    ("log_duration", "off"),
+    ("log_min_duration_sample", "-1"),
+    ("log_transaction_sample_rate", "0"),
     ("log_statement", "none"),
     ("log_min_error_statement", "panic"),
     ("log_min_duration_statement", "-1"),

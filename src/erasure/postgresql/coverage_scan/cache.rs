@@ -163,7 +163,13 @@ impl PostgreSqlConnector {
         }
         for presence in results.iter_mut().flatten() {
             if let Presence::Absent { evidence, .. } = presence {
-                evidence.extend(exceptions.iter().cloned());
+                let is_rewritten = evidence.rewrite_days().is_some();
+                evidence.extend(
+                    exceptions
+                        .iter()
+                        .filter(|fact| !(is_rewritten && matches!(fact, Fact::FreeSpaceResidue(_))))
+                        .cloned(),
+                );
             }
         }
         Ok(results)

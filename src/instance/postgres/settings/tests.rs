@@ -41,6 +41,7 @@ fn default_input<'a>(
     minimums: &'a BTreeMap<String, u64>,
 ) -> ConfigurationInput<'a> {
     ConfigurationInput {
+        rewrite_days: None,
         stat_statements_enabled: false,
         backups: None,
         standby_slots: None,

@@ -89,6 +89,26 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
         );
         StoreIssue::new(Severity::InvalidSpec, reasons::INVALID, text)
     }));
+    let (window, mut rules) = (
+        input.store.spec.maintenance_window.as_ref(),
+        input.store.spec.postgres.hba.iter(),
+    );
+    let window_error =
+        window.and_then(|window| domicile_rules::schedule::next_window(window, input.now).err());
+    let invalid = [
+        window_error.map(|error| format!("spec.maintenanceWindow is ignored: {error}")),
+        rules
+            .position(|rule| !rule.has_valid_address())
+            .map(|index| {
+                format!("spec.postgres.hba[{index}] admits no client: correct its address")
+            }),
+    ];
+    issues.extend(
+        invalid
+            .into_iter()
+            .flatten()
+            .map(|text| StoreIssue::new(Severity::InvalidSpec, reasons::INVALID, text)),
+    );
     let no_node_text = no_node_message(input.topology, input.placement);
     if !no_node_text.is_empty() {
         let reason = reasons::NO_LAWFUL_NODE;

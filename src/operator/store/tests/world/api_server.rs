@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{NOW, World, set_size};
 use crate::common::certificates::{CaInfo, CaSet, CertificateInfo};
-use crate::store::build::SAFE_TO_EVICT_ANNOTATION;
+
 use crate::store::pvc::is_bound;
 use crate::store::step::{ObjectKind, Step};
 use crate::store::violation_mark::ViolationMark;
@@ -206,10 +206,27 @@ impl World {
                 let pvc = pvcs.find(|c| c.name_any() == name).unwrap();
                 pvc.annotations_mut().remove(labels::SPARE).unwrap();
             }
-            Step::RevokeSafeToEvict { name, .. } => {
-                let mut pods = self.observed.workload.pods.iter_mut();
-                if let Some(pod) = pods.find(|pod| pod.name_any() == name) {
-                    pod.annotations_mut().remove(SAFE_TO_EVICT_ANNOTATION);
+            Step::PatchMetadata { name, metadata, .. } => {
+                let pods = self
+                    .observed
+                    .workload
+                    .pods
+                    .iter_mut()
+                    .map(|pod| &mut pod.metadata);
+                for meta in pods
+                    .chain(&mut self.observed.secrets.metadata)
+                    .filter(|meta| meta.name.as_ref() == Some(&name))
+                {
+                    for (field, map) in [
+                        ("labels", &mut meta.labels),
+                        ("annotations", &mut meta.annotations),
+                    ] {
+                        for (key, value) in metadata[field].as_object().into_iter().flatten() {
+                            let map = map.get_or_insert_default();
+                            map.remove(key);
+                            map.extend(value.as_str().map(|value| (key.clone(), value.to_owned())));
+                        }
+                    }
                 }
             }
             Step::SetPvcZone { name, zone, .. } => {
