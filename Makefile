@@ -15,7 +15,7 @@ export CLUSTER
 .DEFAULT_GOAL := help
 .PHONY: help setup demo down test soak soak-parts image plugin release generate docs screenshots fmt lint bench-backup bench-clients bench-clusters \
         bench-connectors bench-create bench-commit bench-desk bench-drill bench-failover bench-failover-patroni bench-idle \
-        bench-operator bench-residency bench-rights bench-scaling break status
+        bench-lifecycle bench-operator bench-residency bench-rights bench-scaling break status
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-23s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -93,6 +93,9 @@ bench-failover: setup ## Measure failover downtime and data loss; resumes an int
 
 bench-idle: setup ## Measure the resource usage of an idle instance manager (RUNS=n)
 	@scripts/bench idle
+
+bench-lifecycle: setup ## Measure imports, and backups and erasures of large databases (RUNS=n, CASES=…)
+	@scripts/bench lifecycle
 
 bench-operator: setup ## Measure the operator's memory, CPU and reaction time with many stores (STORES=n)
 	@scripts/bench operator

@@ -375,6 +375,49 @@ spec:
                     maxItems: 32
                     type: array
                     x-kubernetes-list-type: set
+                  locale:
+                    description: >-
+                      Locale of the database, which determines its sort order. It applies only when
+                      the database is created. Defaults to `C.UTF-8`.
+                    properties:
+                      builtin:
+                        description: >-
+                          Locale of PostgreSQL's builtin provider (version 17 and later), such as
+                          `C.UTF-8`.
+                        maxLength: 128
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                          rule: "!self.contains('\\uFFFD')"
+                      collate:
+                        description: "`LC_COLLATE`, such as `en_US.UTF-8`. The image must have this locale. Unless `icu` or `builtin` is set, it determines the sort order."
+                        maxLength: 128
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                          rule: "!self.contains('\\uFFFD')"
+                      ctype:
+                        description: "`LC_CTYPE`, which classifies characters. Defaults to `collate`."
+                        maxLength: 128
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                          rule: "!self.contains('\\uFFFD')"
+                      icu:
+                        description: ICU locale that determines the sort order, such as `en-US`.
+                        maxLength: 128
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                          rule: "!self.contains('\\uFFFD')"
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "a database has one locale provider: set either icu or builtin"
+                      rule: "!has(self.icu) || !has(self.builtin)"
                   name:
                     default: app
                     description: Name of the application database. Cannot be changed later. Defaults to `app`.
@@ -382,8 +425,12 @@ spec:
                     minLength: 1
                     type: string
                     x-kubernetes-validations:
-                    - message: "the name must contain only lowercase letters, digits and '_', and must not start with a digit: for example, use my_app instead of my-app"
-                      rule: self.matches('^[a-z_][a-z0-9_]*$')
+                    - message: >-
+                        the name must contain only lowercase letters, digits, '_' and '-', and must not
+                        start with a digit, '-', rights-, drill- or domicile-
+                      rule: >-
+                        self.matches('^[a-z_][-a-z0-9_]*$') &&
+                        !self.matches('^(rights|drill|domicile)-')
                     - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
                       rule: "!self.contains('\\uFFFD')"
                   owner:
@@ -395,8 +442,12 @@ spec:
                     minLength: 1
                     type: string
                     x-kubernetes-validations:
-                    - message: "the name must contain only lowercase letters, digits and '_', and must not start with a digit: for example, use my_app instead of my-app"
-                      rule: self.matches('^[a-z_][a-z0-9_]*$')
+                    - message: >-
+                        the name must contain only lowercase letters, digits, '_' and '-', and must not
+                        start with a digit, '-', rights-, drill- or domicile-
+                      rule: >-
+                        self.matches('^[a-z_][-a-z0-9_]*$') &&
+                        !self.matches('^(rights|drill|domicile)-')
                     - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
                       rule: "!self.contains('\\uFFFD')"
                   passwordSecretRef:
@@ -445,16 +496,63 @@ spec:
                       maxItems: 32
                       type: array
                       x-kubernetes-list-type: set
+                    locale:
+                      description: >-
+                        Locale of the database, which determines its sort order. It applies only when
+                        the database is created. Defaults to `C.UTF-8`.
+                      properties:
+                        builtin:
+                          description: >-
+                            Locale of PostgreSQL's builtin provider (version 17 and later), such as
+                            `C.UTF-8`.
+                          maxLength: 128
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                            rule: "!self.contains('\\uFFFD')"
+                        collate:
+                          description: "`LC_COLLATE`, such as `en_US.UTF-8`. The image must have this locale. Unless `icu` or `builtin` is set, it determines the sort order."
+                          maxLength: 128
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                            rule: "!self.contains('\\uFFFD')"
+                        ctype:
+                          description: "`LC_CTYPE`, which classifies characters. Defaults to `collate`."
+                          maxLength: 128
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                            rule: "!self.contains('\\uFFFD')"
+                        icu:
+                          description: ICU locale that determines the sort order, such as `en-US`.
+                          maxLength: 128
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                            rule: "!self.contains('\\uFFFD')"
+                      type: object
+                      x-kubernetes-validations:
+                      - message: "a database has one locale provider: set either icu or builtin"
+                        rule: "!has(self.icu) || !has(self.builtin)"
                     name:
                       description: >-
-                        Name of the database. It can contain lowercase letters, digits and underscores,
-                        and cannot start with a digit.
+                        Name of the database. It can contain lowercase letters, digits, underscores and
+                        hyphens, and cannot start with a digit or hyphen.
                       maxLength: 63
                       minLength: 1
                       type: string
                       x-kubernetes-validations:
-                      - message: "the name must contain only lowercase letters, digits and '_', and must not start with a digit: for example, use my_app instead of my-app"
-                        rule: self.matches('^[a-z_][a-z0-9_]*$')
+                      - message: >-
+                          the name must contain only lowercase letters, digits, '_' and '-', and must not
+                          start with a digit, '-', rights-, drill- or domicile-
+                        rule: >-
+                          self.matches('^[a-z_][-a-z0-9_]*$') &&
+                          !self.matches('^(rights|drill|domicile)-')
                       - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
                         rule: "!self.contains('\\uFFFD')"
                     owner:
@@ -464,7 +562,7 @@ spec:
                         `spec.database.owner`, and an existing database keeps its owner.
                       maxLength: 63
                       minLength: 1
-                      pattern: ^[a-z_][a-z0-9_]*$
+                      pattern: ^[a-z_][-a-z0-9_]*$
                       type: string
                   required:
                   - name
@@ -510,6 +608,159 @@ spec:
                     maximum: 300
                     minimum: 1
                     type: integer
+                type: object
+              import:
+                description: >-
+                  Fills the application database from an existing PostgreSQL server. The database
+                  accepts no clients until the cutover. This field can be set only on a new store
+                  in one Kubernetes cluster, and removed after the cutover.
+                properties:
+                  caFrom:
+                    description: >-
+                      Secret key with the CA certificate of the source. Defaults to the public CAs of
+                      the PostgreSQL image.
+                    properties:
+                      secretKeyRef:
+                        description: Reference to a key of a Secret in the same namespace.
+                        properties:
+                          key:
+                            description: Key in the Secret under which the value is stored.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            type: string
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            type: string
+                        required:
+                        - key
+                        - name
+                        type: object
+                    required:
+                    - secretKeyRef
+                    type: object
+                  mode:
+                    default: Online
+                    description: "`Online` copies the data while applications use the source, and follows their changes with logical replication. `Offline` closes the source to applications for the whole copy. Defaults to `Online`."
+                    enum:
+                    - Online
+                    - Offline
+                    type: string
+                  renameRoles:
+                    additionalProperties:
+                      maxLength: 127
+                      minLength: 1
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                        rule: "!self.contains('\\uFFFD')"
+                    description: "Roles that get another name in the store, as a map from the name at the source, such as `{postgres: app}`."
+                    maxProperties: 64
+                    type: object
+                    x-kubernetes-validations:
+                    - message: >-
+                        a new role name must have only lowercase letters, digits, '_' and '-', and must
+                        not be reserved by PostgreSQL or Domicile
+                      rule: >-
+                        self.all(k, self[k].matches('^[a-z_][-a-z0-9_]{0,62}$') &&
+                        !self[k].matches('^(postgres$|public$|pg_|domicile|rights-|drill-)'))
+                  until:
+                    default: Checked
+                    description: >-
+                      How far the import may proceed. `Checked` only reads the source's schema, and
+                      cancels an import in progress. `Synchronized` copies and follows the data of an
+                      online import. `CutOver` closes the source to applications and opens the store.
+                      Defaults to `Checked`.
+                    enum:
+                    - Checked
+                    - Synchronized
+                    - CutOver
+                    type: string
+                  uriFrom:
+                    description: >-
+                      Secret key with the `postgresql://` URI of the source database, which runs
+                      PostgreSQL 13 or later. Use a role that serves no other purpose. It need not be a
+                      superuser.
+                    properties:
+                      secretKeyRef:
+                        description: Reference to a key of a Secret in the same namespace.
+                        properties:
+                          key:
+                            description: Key in the Secret under which the value is stored.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            type: string
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            type: string
+                        required:
+                        - key
+                        - name
+                        type: object
+                    required:
+                    - secretKeyRef
+                    type: object
+                  verify:
+                    default: BeforeOpen
+                    description: >-
+                      When the rows of both databases are compared. `BeforeOpen` adds the comparison
+                      to the downtime. `AfterOpen` compares snapshots while the store already serves.
+                      Defaults to `BeforeOpen`.
+                    enum:
+                    - BeforeOpen
+                    - AfterOpen
+                    type: string
+                required:
+                - uriFrom
+                type: object
+              maintenanceWindow:
+                description: >-
+                  Period in which the instances restart after an upgrade of Domicile. Changes to
+                  this spec do not wait for it. If unset, the instances restart as soon as the
+                  operator is upgraded.
+                properties:
+                  durationMinutes:
+                    default: 120
+                    description: Length of the window in minutes. Defaults to 120.
+                    format: int32
+                    maximum: 1440
+                    minimum: 10
+                    type: integer
+                  rewriteTables:
+                    default: Never
+                    description: >-
+                      With `AfterErasure`, tables above 16 MiB from which data was erased are
+                      rewritten in the window, which removes the erased bytes from their free space. A table
+                      can be neither read nor written during its rewrite. Defaults to `Never`.
+                    enum:
+                    - Never
+                    - AfterErasure
+                    type: string
+                  schedule:
+                    description: >-
+                      Cron schedule for the start of the window, in UTC, such as `0 3 * * 0` (Sundays
+                      at 03:00).
+                    maxLength: 64
+                    minLength: 6
+                    type: string
+                    x-kubernetes-validations:
+                    - message: "invalid cron schedule: use five fields in UTC, such as '0 2 * * *' (daily at 02:00) or '0 5 * * 0' (Sundays at 05:00), or one of @hourly, @daily, @weekly and @monthly"
+                      rule: >-
+                        self.matches('^(@(hourly|daily|weekly|monthly)|[-0-9*/,]+ [-0-9*/,]+
+                        [-0-9*/,L]+ [-0-9A-Za-z*/,]+ [-0-9A-Za-z*/,#L]+)$')
+                    - message: "the schedule would never run, because its months lack that day (as with February 30): use L for the last day of the month, as in '0 2 L * *'"
+                      rule: "!self.matches('(?i)^[^ ]+ [^ ]+ (3[01]([,-]3[01])? (0?2|feb)|31 (0?[2469]|11|feb|apr|jun|sep|nov)(,(0?[2469]|11|feb|apr|jun|sep|nov))*) [*]$')"
+                    - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                      rule: "!self.contains('\\uFFFD')"
+                required:
+                - schedule
                 type: object
               placement:
                 description: >-
@@ -559,6 +810,44 @@ spec:
                 x-kubernetes-list-map-keys:
                 - region
                 x-kubernetes-list-type: map
+              podMetadata:
+                description: >-
+                  Labels and annotations for the instance and pooler pods. A change does not
+                  restart the instances.
+                properties:
+                  annotations:
+                    additionalProperties:
+                      maxLength: 1024
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                        rule: "!self.contains('\\uFFFD')"
+                    description: Annotations to add, at most 16. Removing an entry removes it from the objects.
+                    maxProperties: 16
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "invalid key: use a name of at most 63 characters with an optional DNS prefix, for example example.com/team"
+                      rule: >-
+                        self.all(k,
+                        k.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                    - message: "Domicile manages the keys domicile.dev/*, cluster-autoscaler.kubernetes.io/safe-to-evict*, app.kubernetes.io/managed-by and app.kubernetes.io/component: remove them"
+                      rule: "!self.exists(k, k.startsWith('domicile.dev/') || k.startsWith('cluster-autoscaler.kubernetes.io/safe-to-evict') || k in ['app.kubernetes.io/managed-by', 'app.kubernetes.io/component'])"
+                  labels:
+                    additionalProperties:
+                      maxLength: 63
+                      pattern: ^(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?$
+                      type: string
+                    description: Labels to add, at most 16. Removing an entry removes it from the objects.
+                    maxProperties: 16
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "invalid key: use a name of at most 63 characters with an optional DNS prefix, for example example.com/team"
+                      rule: >-
+                        self.all(k,
+                        k.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                    - message: "Domicile manages the keys domicile.dev/*, cluster-autoscaler.kubernetes.io/safe-to-evict*, app.kubernetes.io/managed-by and app.kubernetes.io/component: remove them"
+                      rule: "!self.exists(k, k.startsWith('domicile.dev/') || k.startsWith('cluster-autoscaler.kubernetes.io/safe-to-evict') || k in ['app.kubernetes.io/managed-by', 'app.kubernetes.io/component'])"
+                type: object
               pooler:
                 description: >-
                   PgBouncer connection pooler in front of the primary. It keeps client
@@ -683,6 +972,66 @@ spec:
                   image: docker.io/library/postgres:17
                 description: PostgreSQL image and configuration for all instances.
                 properties:
+                  hba:
+                    description: >-
+                      Client authentication rules (`pg_hba.conf`) for application roles. The first
+                      matching rule applies. A client that matches none needs its password. TLS is always
+                      required.
+                    items:
+                      description: A rule for TLS connections of application roles.
+                      properties:
+                        address:
+                          description: >-
+                            Client addresses to which the rule applies, in CIDR notation. Clients of the
+                            pooler have the pooler's address. Defaults to all.
+                          maxLength: 43
+                          minLength: 4
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "invalid address: use CIDR notation, such as 10.2.0.0/16 or fd00::/8"
+                            rule: >-
+                              self.matches('^((25[0-5]|(2[0-4]|1[0-9]|[1-9])?[0-9])[.]){3}(25[0-5]|(2[0-4]|1[0-9]|[1-9])?[0-9])/(3[0-2]|[12]?[0-9])$') || self.matches('^[0-9a-fA-F]{0,4}(:[0-9a-fA-F]{0,4}){2,7}/(12[0-8]|(1[01]|[1-9])?[0-9])$')
+                          - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                            rule: "!self.contains('\\uFFFD')"
+                        databases:
+                          description: Databases to which the rule applies. Defaults to all.
+                          items:
+                            maxLength: 63
+                            minLength: 1
+                            pattern: ^[-A-Za-z0-9_]+$
+                            type: string
+                          maxItems: 32
+                          type: array
+                          x-kubernetes-list-type: atomic
+                          x-kubernetes-validations:
+                          - message: "list only names of databases, and omit the list for all databases: a rule cannot permit replication"
+                            rule: "!self.exists(d, d in ['all', 'replication', 'sameuser', 'samerole'])"
+                        method:
+                          description: "How matching clients authenticate: `Password` (SCRAM-SHA-256), `Certificate` (signed by the store's CA, with `role:NAME` as its common name) or `Reject`."
+                          enum:
+                          - Password
+                          - Certificate
+                          - Reject
+                          type: string
+                        roles:
+                          description: Roles to which the rule applies. Defaults to all application roles.
+                          items:
+                            maxLength: 63
+                            minLength: 1
+                            pattern: ^[-A-Za-z0-9_]+$
+                            type: string
+                          maxItems: 64
+                          type: array
+                          x-kubernetes-list-type: atomic
+                          x-kubernetes-validations:
+                          - message: "list only application roles, and omit the list for all of them: a rule cannot affect postgres or Domicile's roles"
+                            rule: "!self.exists(r, r.matches('^(all$|postgres$|domicile|rights-|drill-)'))"
+                      required:
+                      - method
+                      type: object
+                    maxItems: 64
+                    type: array
+                    x-kubernetes-list-type: atomic
                   image:
                     default: docker.io/library/postgres:17
                     description: >-
@@ -729,15 +1078,12 @@ spec:
                     maxItems: 16
                     type: array
                     x-kubernetes-list-type: atomic
-                    x-kubernetes-validations:
-                    - message: "auto_explain and pgaudit are not allowed because they write SQL statements, which can contain personal data, to the logs: remove them, and use `kubectl domicile slow` to find slow queries"
-                      rule: "!self.exists(l, l in ['auto_explain', 'pgaudit'])"
                   parameters:
                     additionalProperties:
                       maxLength: 512
                       pattern: ^[^\n�]*$
                       x-kubernetes-int-or-string: true
-                    description: "PostgreSQL configuration parameters (`postgresql.conf`), for example `max_connections: 200` or `shared_buffers: 1GB`. Quote values that YAML would parse as booleans or floats (on, off, yes, no, 1.1), as in `jit: \"off\"`. Parameters that Domicile manages, such as those for replication, TLS and statement logging, are rejected."
+                    description: "PostgreSQL configuration parameters (`postgresql.conf`), for example `max_connections: 200` or `shared_buffers: 1GB`. Quote values that YAML would parse as booleans or floats (on, off, yes, no, 1.1), as in `jit: \"off\"`. Parameters that Domicile manages, such as those for replication and TLS, are rejected. Statement logging requires `personalDataInLogs`."
                     maxProperties: 128
                     type: object
                     x-kubernetes-validations:
@@ -747,9 +1093,22 @@ spec:
                       rule: >-
                         self.all(k, k.matches('^[a-z_][a-z0-9_]*([.][a-z_][a-z0-9_]*)?$') && size(k) <=
                         63)
-                    - messageExpression: "'parameters %s are managed by Domicile and cannot be set: remove them from spec.postgres.parameters (see docs/stores.md)'.format([self.filter(k, k in ['allow_alter_system', 'allow_system_table_mods', 'archive_cleanup_command', 'archive_command', 'archive_library', 'archive_mode', 'cluster_name', 'config_file', 'data_directory', 'data_sync_retry', 'db_user_namespace', 'debug_print_parse', 'debug_print_plan', 'debug_print_rewritten', 'default_transaction_read_only', 'dynamic_library_path', 'external_pid_file', 'fsync', 'full_page_writes', 'hba_file', 'hot_standby', 'ident_file', 'idle_replication_slot_timeout', 'ignore_checksum_failure', 'ignore_invalid_pages', 'include', 'include_dir', 'include_if_exists', 'jit_provider', 'lc_messages', 'listen_addresses', 'local_preload_libraries', 'log_destination', 'log_directory', 'log_duration', 'log_error_verbosity', 'log_line_prefix', 'log_min_duration_sample', 'log_min_duration_statement', 'log_min_error_statement', 'log_min_messages', 'log_parameter_max_length', 'log_parameter_max_length_on_error', 'log_statement', 'log_statement_sample_rate', 'log_transaction_sample_rate', 'logging_collector', 'max_replication_slots', 'max_slot_wal_keep_size', 'max_wal_senders', 'password_encryption', 'port', 'post_auth_delay', 'pre_auth_delay', 'primary_conninfo', 'primary_slot_name', 'promote_trigger_file', 'recovery_end_command', 'recovery_min_apply_delay', 'recovery_target', 'recovery_target_action', 'recovery_target_inclusive', 'recovery_target_lsn', 'recovery_target_name', 'recovery_target_time', 'recovery_target_timeline', 'recovery_target_xid', 'reserved_connections', 'restart_after_crash', 'restore_command', 'send_abort_for_crash', 'send_abort_for_kill', 'session_preload_libraries', 'shared_preload_libraries', 'ssl', 'ssl_ca_file', 'ssl_cert_file', 'ssl_ciphers', 'ssl_crl_dir', 'ssl_crl_file', 'ssl_dh_params_file', 'ssl_ecdh_curve', 'ssl_groups', 'ssl_key_file', 'ssl_max_protocol_version', 'ssl_min_protocol_version', 'ssl_passphrase_command', 'ssl_passphrase_command_supports_reload', 'ssl_prefer_server_ciphers', 'ssl_tls13_ciphers', 'superuser_reserved_connections', 'sync_replication_slots', 'synchronized_standby_slots', 'synchronous_commit', 'synchronous_standby_names', 'unix_socket_directories', 'unix_socket_group', 'unix_socket_permissions', 'wal_keep_size', 'wal_level', 'wal_log_hints', 'wal_receiver_status_interval', 'wal_receiver_timeout', 'wal_retrieve_retry_interval', 'wal_sender_timeout', 'zero_damaged_pages'] || k.startsWith('auto_explain.'))])"
-                      rule: "!self.exists(k, k in ['allow_alter_system', 'allow_system_table_mods', 'archive_cleanup_command', 'archive_command', 'archive_library', 'archive_mode', 'cluster_name', 'config_file', 'data_directory', 'data_sync_retry', 'db_user_namespace', 'debug_print_parse', 'debug_print_plan', 'debug_print_rewritten', 'default_transaction_read_only', 'dynamic_library_path', 'external_pid_file', 'fsync', 'full_page_writes', 'hba_file', 'hot_standby', 'ident_file', 'idle_replication_slot_timeout', 'ignore_checksum_failure', 'ignore_invalid_pages', 'include', 'include_dir', 'include_if_exists', 'jit_provider', 'lc_messages', 'listen_addresses', 'local_preload_libraries', 'log_destination', 'log_directory', 'log_duration', 'log_error_verbosity', 'log_line_prefix', 'log_min_duration_sample', 'log_min_duration_statement', 'log_min_error_statement', 'log_min_messages', 'log_parameter_max_length', 'log_parameter_max_length_on_error', 'log_statement', 'log_statement_sample_rate', 'log_transaction_sample_rate', 'logging_collector', 'max_replication_slots', 'max_slot_wal_keep_size', 'max_wal_senders', 'password_encryption', 'port', 'post_auth_delay', 'pre_auth_delay', 'primary_conninfo', 'primary_slot_name', 'promote_trigger_file', 'recovery_end_command', 'recovery_min_apply_delay', 'recovery_target', 'recovery_target_action', 'recovery_target_inclusive', 'recovery_target_lsn', 'recovery_target_name', 'recovery_target_time', 'recovery_target_timeline', 'recovery_target_xid', 'reserved_connections', 'restart_after_crash', 'restore_command', 'send_abort_for_crash', 'send_abort_for_kill', 'session_preload_libraries', 'shared_preload_libraries', 'ssl', 'ssl_ca_file', 'ssl_cert_file', 'ssl_ciphers', 'ssl_crl_dir', 'ssl_crl_file', 'ssl_dh_params_file', 'ssl_ecdh_curve', 'ssl_groups', 'ssl_key_file', 'ssl_max_protocol_version', 'ssl_min_protocol_version', 'ssl_passphrase_command', 'ssl_passphrase_command_supports_reload', 'ssl_prefer_server_ciphers', 'ssl_tls13_ciphers', 'superuser_reserved_connections', 'sync_replication_slots', 'synchronized_standby_slots', 'synchronous_commit', 'synchronous_standby_names', 'unix_socket_directories', 'unix_socket_group', 'unix_socket_permissions', 'wal_keep_size', 'wal_level', 'wal_log_hints', 'wal_receiver_status_interval', 'wal_receiver_timeout', 'wal_retrieve_retry_interval', 'wal_sender_timeout', 'zero_damaged_pages'] || k.startsWith('auto_explain.'))"
+                    - messageExpression: "'parameters %s are managed by Domicile and cannot be set: remove them from spec.postgres.parameters (see docs/stores.md)'.format([self.filter(k, k in ['allow_alter_system', 'allow_system_table_mods', 'archive_cleanup_command', 'archive_command', 'archive_library', 'archive_mode', 'cluster_name', 'config_file', 'data_directory', 'data_sync_retry', 'db_user_namespace', 'debug_print_parse', 'debug_print_plan', 'debug_print_rewritten', 'default_transaction_read_only', 'dynamic_library_path', 'external_pid_file', 'fsync', 'full_page_writes', 'hba_file', 'hot_standby', 'ident_file', 'idle_replication_slot_timeout', 'ignore_checksum_failure', 'ignore_invalid_pages', 'include', 'include_dir', 'include_if_exists', 'jit_provider', 'lc_messages', 'listen_addresses', 'local_preload_libraries', 'log_destination', 'log_directory', 'log_error_verbosity', 'log_line_prefix', 'log_min_error_statement', 'log_min_messages', 'log_parameter_max_length', 'log_parameter_max_length_on_error', 'logging_collector', 'max_replication_slots', 'max_slot_wal_keep_size', 'max_wal_senders', 'password_encryption', 'port', 'post_auth_delay', 'pre_auth_delay', 'primary_conninfo', 'primary_slot_name', 'promote_trigger_file', 'recovery_end_command', 'recovery_min_apply_delay', 'recovery_target', 'recovery_target_action', 'recovery_target_inclusive', 'recovery_target_lsn', 'recovery_target_name', 'recovery_target_time', 'recovery_target_timeline', 'recovery_target_xid', 'reserved_connections', 'restart_after_crash', 'restore_command', 'send_abort_for_crash', 'send_abort_for_kill', 'session_preload_libraries', 'shared_preload_libraries', 'ssl', 'ssl_ca_file', 'ssl_cert_file', 'ssl_ciphers', 'ssl_crl_dir', 'ssl_crl_file', 'ssl_dh_params_file', 'ssl_ecdh_curve', 'ssl_groups', 'ssl_key_file', 'ssl_max_protocol_version', 'ssl_min_protocol_version', 'ssl_passphrase_command', 'ssl_passphrase_command_supports_reload', 'ssl_prefer_server_ciphers', 'ssl_tls13_ciphers', 'superuser_reserved_connections', 'sync_replication_slots', 'synchronized_standby_slots', 'synchronous_commit', 'synchronous_standby_names', 'unix_socket_directories', 'unix_socket_group', 'unix_socket_permissions', 'wal_keep_size', 'wal_level', 'wal_log_hints', 'wal_receiver_status_interval', 'wal_receiver_timeout', 'wal_retrieve_retry_interval', 'wal_sender_timeout', 'zero_damaged_pages'])])"
+                      rule: "!self.exists(k, k in ['allow_alter_system', 'allow_system_table_mods', 'archive_cleanup_command', 'archive_command', 'archive_library', 'archive_mode', 'cluster_name', 'config_file', 'data_directory', 'data_sync_retry', 'db_user_namespace', 'debug_print_parse', 'debug_print_plan', 'debug_print_rewritten', 'default_transaction_read_only', 'dynamic_library_path', 'external_pid_file', 'fsync', 'full_page_writes', 'hba_file', 'hot_standby', 'ident_file', 'idle_replication_slot_timeout', 'ignore_checksum_failure', 'ignore_invalid_pages', 'include', 'include_dir', 'include_if_exists', 'jit_provider', 'lc_messages', 'listen_addresses', 'local_preload_libraries', 'log_destination', 'log_directory', 'log_error_verbosity', 'log_line_prefix', 'log_min_error_statement', 'log_min_messages', 'log_parameter_max_length', 'log_parameter_max_length_on_error', 'logging_collector', 'max_replication_slots', 'max_slot_wal_keep_size', 'max_wal_senders', 'password_encryption', 'port', 'post_auth_delay', 'pre_auth_delay', 'primary_conninfo', 'primary_slot_name', 'promote_trigger_file', 'recovery_end_command', 'recovery_min_apply_delay', 'recovery_target', 'recovery_target_action', 'recovery_target_inclusive', 'recovery_target_lsn', 'recovery_target_name', 'recovery_target_time', 'recovery_target_timeline', 'recovery_target_xid', 'reserved_connections', 'restart_after_crash', 'restore_command', 'send_abort_for_crash', 'send_abort_for_kill', 'session_preload_libraries', 'shared_preload_libraries', 'ssl', 'ssl_ca_file', 'ssl_cert_file', 'ssl_ciphers', 'ssl_crl_dir', 'ssl_crl_file', 'ssl_dh_params_file', 'ssl_ecdh_curve', 'ssl_groups', 'ssl_key_file', 'ssl_max_protocol_version', 'ssl_min_protocol_version', 'ssl_passphrase_command', 'ssl_passphrase_command_supports_reload', 'ssl_prefer_server_ciphers', 'ssl_tls13_ciphers', 'superuser_reserved_connections', 'sync_replication_slots', 'synchronized_standby_slots', 'synchronous_commit', 'synchronous_standby_names', 'unix_socket_directories', 'unix_socket_group', 'unix_socket_permissions', 'wal_keep_size', 'wal_level', 'wal_log_hints', 'wal_receiver_status_interval', 'wal_receiver_timeout', 'wal_retrieve_retry_interval', 'wal_sender_timeout', 'zero_damaged_pages'])"
+                  personalDataInLogs:
+                    description: Explicit acceptance of a risk.
+                    enum:
+                    - Acknowledged
+                    type: string
                 type: object
+                x-kubernetes-validations:
+                - message: "pgaudit, auto_explain and parameters such as log_statement write SQL statements, which can contain personal data, to the logs: set spec.postgres.personalDataInLogs to Acknowledged, or remove them and use `kubectl domicile slow`"
+                  rule: >-
+                    has(self.personalDataInLogs) || ((!has(self.libraries) ||
+                    !self.libraries.exists(l, l in ['auto_explain', 'pgaudit'])) && (!has(self.parameters) ||
+                    !self.parameters.exists(k, k in ['log_duration', 'log_min_duration_sample',
+                    'log_min_duration_statement', 'log_statement', 'log_statement_sample_rate',
+                    'log_transaction_sample_rate'] || k.startsWith('auto_explain.'))))
               priorityClassName:
                 description: >-
                   Name of the PriorityClass for the instance pods, which determines their
@@ -1008,7 +1367,7 @@ spec:
                       items:
                         maxLength: 63
                         minLength: 1
-                        pattern: ^[a-z_][a-z0-9_]*$
+                        pattern: ^[a-z_][-a-z0-9_]*$
                         type: string
                       maxItems: 16
                       type: array
@@ -1016,9 +1375,9 @@ spec:
                       x-kubernetes-validations:
                       - message: "memberOf cannot include PostgreSQL's or Domicile's built-in roles, except for pg_checkpoint, pg_maintain, pg_monitor, pg_read_all_data, pg_read_all_settings, pg_read_all_stats, pg_signal_backend, pg_stat_scan_tables: grant privileges on individual tables instead"
                         rule: >-
-                          self.all(r, r != 'postgres' && !r.startsWith('domicile') &&
-                          (!r.startsWith('pg_') || r in ['pg_checkpoint', 'pg_maintain', 'pg_monitor', 'pg_read_all_data',
-                          'pg_read_all_settings', 'pg_read_all_stats', 'pg_signal_backend',
+                          self.all(r, r != 'postgres' && !r.matches('^(domicile|rights-|drill-)') &&
+                          (!r.startsWith('pg_') || r in ['pg_checkpoint', 'pg_maintain', 'pg_monitor',
+                          'pg_read_all_data', 'pg_read_all_settings', 'pg_read_all_stats', 'pg_signal_backend',
                           'pg_stat_scan_tables']))
                     name:
                       description: >-
@@ -1028,8 +1387,10 @@ spec:
                       minLength: 1
                       type: string
                       x-kubernetes-validations:
-                      - message: "the name must contain only lowercase letters, digits and '_', must start with a letter, and must not end with '_': for example, use my_app instead of my-app"
-                        rule: self.matches('^[a-z]([a-z0-9_]*[a-z0-9])?$')
+                      - message: >-
+                          the name must contain only lowercase letters, digits, '_' and '-', must start
+                          with a letter, and must end with a letter or digit
+                        rule: self.matches('^[a-z]([-a-z0-9_]*[a-z0-9])?$')
                       - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
                         rule: "!self.contains('\\uFFFD')"
                     passwordSecretRef:
@@ -1053,20 +1414,66 @@ spec:
                       required:
                       - name
                       type: object
+                    privileges:
+                      description: A predefined set of privileges.
+                      enum:
+                      - Administrator
+                      type: string
                   required:
                   - name
                   type: object
                   x-kubernetes-validations:
                   - fieldPath: .name
                     message: "the role name is reserved by PostgreSQL or Domicile: choose a different name"
-                    rule: >-
-                      self.name != 'postgres' && !self.name.startsWith('pg_') &&
-                      !self.name.startsWith('domicile')
+                    rule: self.name != 'postgres' && !self.name.matches('^(pg_|domicile|rights-|drill-)')
                 maxItems: 64
                 type: array
                 x-kubernetes-list-map-keys:
                 - name
                 x-kubernetes-list-type: map
+                x-kubernetes-validations:
+                - message: "two role names differ only in '-' and '_', so they would share a Secret: rename one of them"
+                  rule: >-
+                    self.all(a, self.exists_one(b, a.name.replace('_', '-') == b.name.replace('_',
+                    '-')))
+              secretMetadata:
+                description: >-
+                  Labels and annotations for the connection Secrets, such as `STORE-app`. Secrets
+                  with private keys do not get them.
+                properties:
+                  annotations:
+                    additionalProperties:
+                      maxLength: 1024
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                        rule: "!self.contains('\\uFFFD')"
+                    description: Annotations to add, at most 16. Removing an entry removes it from the objects.
+                    maxProperties: 16
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "invalid key: use a name of at most 63 characters with an optional DNS prefix, for example example.com/team"
+                      rule: >-
+                        self.all(k,
+                        k.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                    - message: "Domicile manages the keys domicile.dev/*, cluster-autoscaler.kubernetes.io/safe-to-evict*, app.kubernetes.io/managed-by and app.kubernetes.io/component: remove them"
+                      rule: "!self.exists(k, k.startsWith('domicile.dev/') || k.startsWith('cluster-autoscaler.kubernetes.io/safe-to-evict') || k in ['app.kubernetes.io/managed-by', 'app.kubernetes.io/component'])"
+                  labels:
+                    additionalProperties:
+                      maxLength: 63
+                      pattern: ^(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?$
+                      type: string
+                    description: Labels to add, at most 16. Removing an entry removes it from the objects.
+                    maxProperties: 16
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "invalid key: use a name of at most 63 characters with an optional DNS prefix, for example example.com/team"
+                      rule: >-
+                        self.all(k,
+                        k.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                    - message: "Domicile manages the keys domicile.dev/*, cluster-autoscaler.kubernetes.io/safe-to-evict*, app.kubernetes.io/managed-by and app.kubernetes.io/component: remove them"
+                      rule: "!self.exists(k, k.startsWith('domicile.dev/') || k.startsWith('cluster-autoscaler.kubernetes.io/safe-to-evict') || k in ['app.kubernetes.io/managed-by', 'app.kubernetes.io/component'])"
+                type: object
               serviceAccount:
                 description: >-
                   Settings for the ServiceAccount of the instance pods, which gives them a cloud
@@ -1625,6 +2032,8 @@ spec:
             - fieldPath: .clusters
               message: "a multi-cluster store requires an address for each cluster and a shared CA: set address in every entry of spec.clusters, and set spec.sharedSecretRef to a Secret generated by `kubectl domicile shared-secret`"
               rule: "!has(self.clusters) || size(self.clusters) == 1 || (has(self.sharedSecretRef) && self.clusters.all(c, has(c.address)))"
+            - message: "spec.import cannot be combined with spec.restore or with several clusters: import into one cluster, remove spec.import, and then add the others"
+              rule: "!has(self.__import__) || (!has(self.restore) && (!has(self.clusters) || size(self.clusters) == 1))"
             - fieldPath: .clusters
               message: "two clusters have the same firstInstance (the default is 1): set a different value for each cluster"
               rule: "!has(self.clusters) || self.clusters.all(a, self.clusters.exists_one(b, (has(a.firstInstance) ? a.firstInstance : 1) == (has(b.firstInstance) ? b.firstInstance : 1)))"
@@ -1913,7 +2322,7 @@ spec:
                 type: object
                 x-kubernetes-map-type: atomic
               conditions:
-                description: "Conditions of the store. `Ready`: the store matches its spec. `Reconciling`: the operator is applying the spec. `Stalled`: manual intervention is required. `Available`: the primary accepts writes, and commits are not blocked by a missing standby. `Resident`: the residency policy permits the location of every data copy. `Durable`: acknowledged commits survive the loss of an instance. `FaultTolerant`: the instances are placed so that the store keeps accepting writes after the loss of any one node or zone. `Attested`: the latest residency attestation is signed and stored in the ConfigMap `STORE-attestations`. `Certified`: the instance certificates are valid and not about to expire. `Provisioned`: the volumes match `spec.storage`. `BackedUp`: point-in-time recovery is possible for the last `spec.backup.keepDays` days. `Declared`: the databases, roles and extensions in the spec exist. `PoolsFit`: the connection pools fit within `max_connections`. `Hardened`: no known vulnerability or privilege weakens the store's access boundaries. Multi-cluster stores also have these conditions. `ClustersAgree`: all Kubernetes clusters have the same release and store-wide settings. `KeysReplicated`: at least two clusters hold each encryption key. `KeysDestroyed`: every cluster has deleted the expired keys."
+                description: "Conditions of the store. `Ready`: the store matches its spec. `Reconciling`: the operator is applying the spec. `Stalled`: manual intervention is required. `Available`: the primary accepts writes, and commits are not blocked by a missing standby. `Resident`: the residency policy permits the location of every data copy. `Durable`: acknowledged commits survive the loss of an instance. `FaultTolerant`: the instances are placed so that the store keeps accepting writes after the loss of any one node or zone. `Attested`: the latest residency attestation is signed and stored in the ConfigMap `STORE-attestations`. `Certified`: the instance certificates are valid and not about to expire. `Provisioned`: the volumes match `spec.storage`. `BackedUp`: point-in-time recovery is possible for the last `spec.backup.keepDays` days. `Declared`: the databases, roles and extensions in the spec exist. `PoolsFit`: the connection pools fit within `max_connections`. `Hardened`: no known vulnerability or privilege weakens the store's access boundaries. `Imported`: the import in `spec.import` is complete. Multi-cluster stores also have these conditions. `ClustersAgree`: all Kubernetes clusters have the same release and store-wide settings. `KeysReplicated`: at least two clusters hold each encryption key. `KeysDestroyed`: every cluster has deleted the expired keys."
                 items:
                   properties:
                     lastTransitionTime:
@@ -2166,6 +2575,12 @@ spec:
                         the primary.
                       maxLength: 512
                       type: string
+                    backupProgress:
+                      description: >-
+                        Progress of the base backup that the instance is taking, with the estimated
+                        time remaining. Reported by the instance.
+                      maxLength: 128
+                      type: string
                     commitsWait:
                       description: >-
                         Whether commits are blocked until a missing synchronous standby returns.
@@ -2256,12 +2671,76 @@ spec:
                         lost or replaced. Reported by the instance.
                       maxLength: 63
                       type: string
+                    import:
+                      description: Progress of the import in `spec.import`. Reported by the primary.
+                      properties:
+                        blockers:
+                          description: Problems that stop the import, each with its remedy.
+                          items:
+                            maxLength: 1024
+                            type: string
+                          maxItems: 48
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        differences:
+                          description: >-
+                            Ways in which the store will differ from the source. Review them before the
+                            cutover.
+                          items:
+                            maxLength: 1024
+                            type: string
+                          maxItems: 48
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        lagSeconds:
+                          description: Whole seconds by which the store is behind the source, in an online import.
+                          format: int64
+                          minimum: 0
+                          type: integer
+                        message:
+                          description: Human-readable description of the current activity, and of the last error.
+                          maxLength: 1024
+                          type: string
+                        phase:
+                          description: Current phase, which is also the reason of the `Imported` condition.
+                          enum:
+                          - Checking
+                          - Blocked
+                          - Checked
+                          - Copying
+                          - Synchronizing
+                          - Synchronized
+                          - CuttingOver
+                          - Verifying
+                          - Releasing
+                          - Completed
+                          - Unverified
+                          - Mismatch
+                          - Canceled
+                          type: string
+                        retainedWalBytes:
+                          description: Bytes of WAL that the source retains for an online import.
+                          format: int64
+                          minimum: 0
+                          type: integer
+                      required:
+                      - message
+                      - phase
+                      type: object
+                      x-kubernetes-map-type: atomic
                     leaving:
                       description: >-
                         Whether the instance is being removed from the store. Before its removal, the
                         instance stops being a voter. If it is the primary, it also performs a switchover.
                         Set by the operator.
                       type: boolean
+                    ledgerSchema:
+                      description: >-
+                        Version to which the instance's Domicile release migrates the schemas of
+                        ledgers. Reported by the instance.
+                      format: int32
+                      minimum: 0
+                      type: integer
                     leftDatabases:
                       description: >-
                         Databases that were removed from `spec.databases` but still exist and are no
@@ -2867,6 +3346,13 @@ spec:
             has(self.spec.restore) || !has(oldSelf.spec.restore) || !has(self.status) ||
             has(self.status.systemIdentifier) || !has(self.status.backup) ||
             !has(self.status.backup.reason) || self.status.backup.reason != 'Restoring'
+        - message: "spec.import cannot be added to an existing store, because an import never overwrites data: create a new store"
+          rule: "!has(self.spec.__import__) || has(oldSelf.spec.__import__)"
+        - message: "spec.import cannot be removed before the import has finished: to cancel it, set spec.import.until to Checked or delete the store"
+          rule: >-
+            has(self.spec.__import__) || !has(oldSelf.spec.__import__) || (has(self.status)
+            && has(self.status.conditions) && self.status.conditions.exists(c, c.type ==
+            'Imported' && c.reason in ['Completed', 'Unverified', 'Mismatch', 'Releasing']))
         - fieldPath: .spec.database
           message: "spec.database.name and spec.database.owner cannot be changed: add another database in spec.databases, or create a new store"
           rule: >-

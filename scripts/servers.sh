@@ -28,6 +28,11 @@ fetch() {
 fetch_opensearch() { fetch DOMICILE_TEST_OPENSEARCH opensearch=3.5.0 'openjdk>=21'; }
 fetch_mongodb() { fetch DOMICILE_TEST_MONGODB mongodb=8; }
 fetch_mysql_server() { fetch DOMICILE_TEST_MYSQL mysql-server; }
+fetch_major_versions() { fetch DOMICILE_TEST_OLDEST_POSTGRES postgresql=13 && fetch DOMICILE_TEST_NEWEST_POSTGRES postgresql=18; }
+fetch_pgaudit() {
+  local versions=(/usr/lib/postgresql/*)
+  [[ -f ${versions[-1]}/lib/pgaudit.so ]] || step "install pgaudit" apt_install "postgresql-${versions[-1]##*/}-pgaudit"
+}
 # fetch_cached VARIABLE NAME COMMAND…: runs `COMMAND… FOLDER` unless $CACHE/NAME exists, and exports a world-readable copy as VARIABLE.
 fetch_cached() {
   [[ -z ${!1:-} ]] || return 0

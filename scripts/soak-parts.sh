@@ -16,6 +16,7 @@ part unit-properties 2 'unit::*' check::property_tests check::rustdoc
 part cloud-storage 2 '*::cloud_storage*' 'rights::connectors::s3_*'
 part instance-cases 3 'instance::history::cases::*'
 part instance-histories 1 'instance::history::*'
+part instance-import 2 'instance::import::*'
 part instance-parameters 2 'instance::parameters::*'
 part instance-backups 3 'instance::*backup*' 'instance::*restore*'
 part instance-failover 3 'instance::*'
@@ -68,11 +69,12 @@ soak_routed_clusters() {
 postgres_suites() {
   local status=0 DOMICILE_TEST_POSTGRES='' excluded=()
   # These tests need ICU collations, which conda-forge's PostgreSQL 16 lacks.
-  (($1 > 16)) || excluded=(--skip any_case_comparison_ignores_case --skip rejects_index_with_outdated_collation_version --skip child_ignores_case)
+  (($1 > 16)) || excluded=(--skip any_case_comparison_ignores_case --skip rejects_index_with_outdated_collation_version --skip child_ignores_case
+    --skip online_import_keeps --skip production_manifest)
   fetch DOMICILE_TEST_POSTGRES "postgresql=$1"
   local -x DOMICILE_TEST_POSTGRES_BIN=$DOMICILE_TEST_POSTGRES/bin
   "$DOMICILE_TEST_POSTGRES_BIN/postgres" --version
-  component_test instance || status=$?
+  component_test instance "${excluded[@]}" || status=$?
   component_test rights ledger:: connectors::{postgres,sql_,alternative_identifiers,foreign_keys,opt_outs,quoted_names} \
     verification connectors::{data_map,discover_proposals,undeclared_joins,random_schemas,resolution,retention,unrelated_rows} "${excluded[@]}" || status=$?
   return "$status"

@@ -15,6 +15,8 @@ nameReference:
   - {kind: BackupLocation, path: spec/s3/secretAccessKeyFrom/secretKeyRef/name}
   - {kind: BackupLocation, path: spec/s3/sessionTokenFrom/secretKeyRef/name}
   - {kind: PrivacyDataStore, path: spec/database/passwordSecretRef/name}
+  - {kind: PrivacyDataStore, path: spec/import/caFrom/secretKeyRef/name}
+  - {kind: PrivacyDataStore, path: spec/import/uriFrom/secretKeyRef/name}
   - {kind: PrivacyDataStore, path: spec/restore/keysSecretRef/name}
   - {kind: PrivacyDataStore, path: spec/roles/passwordSecretRef/name}
   - {kind: PrivacyDataStore, path: spec/sharedSecretRef/name}

@@ -44,6 +44,8 @@ pub const POOLS_FIT: &str = "PoolsFit";
 
 /// No known vulnerability, privilege or compatibility setting weakens the store's or workflow's access boundaries.
 pub const HARDENED: &str = "Hardened";
+/// The import in `spec.import` is complete.
+pub const IMPORTED: &str = "Imported";
 
 /// All Kubernetes clusters of a multi-cluster store or workflow have the same release and shared settings.
 pub const CLUSTERS_AGREE: &str = "ClustersAgree";
@@ -82,6 +84,35 @@ pub const ENDED: &str = "Ended";
 
 /// Condition reasons. They are part of the public interface: alerts and scripts match on them.
 pub mod reasons {
+    /// The application database is closed until its import is complete.
+    pub const IMPORTING: &str = "Importing";
+    /// The preflight is running.
+    pub const IMPORT_CHECKING: &str = "Checking";
+    /// The import cannot continue until the blockers are resolved.
+    pub const IMPORT_BLOCKED: &str = "Blocked";
+    /// The preflight has passed, and the source is unchanged.
+    pub const IMPORT_CHECKED: &str = "Checked";
+    /// The data is being copied.
+    pub const IMPORT_COPYING: &str = "Copying";
+    /// The store is catching up with the source's changes.
+    pub const IMPORT_SYNCHRONIZING: &str = "Synchronizing";
+    /// The store is less than a second behind the source.
+    pub const IMPORT_SYNCHRONIZED: &str = "Synchronized";
+    /// The source is closed to applications, and the store is not open yet.
+    pub const IMPORT_CUTTING_OVER: &str = "CuttingOver";
+    /// The store is open, and the data is being compared.
+    pub const IMPORT_VERIFYING: &str = "Verifying";
+    /// The store is open, but the import has not released its source.
+    pub const IMPORT_RELEASING: &str = "Releasing";
+    /// The store is open, and its data matched the source.
+    pub const IMPORT_COMPLETED: &str = "Completed";
+    /// The store is open, but the comparison was interrupted.
+    pub const IMPORT_UNVERIFIED: &str = "Unverified";
+    /// The store is open, but its data differed from the source.
+    pub const IMPORT_MISMATCH: &str = "Mismatch";
+    /// The store is being deleted, and has released the source.
+    pub const IMPORT_CANCELED: &str = "Canceled";
+
     /// The observed state matches the spec.
     pub const AS_SPECIFIED: &str = "AsSpecified";
     /// The manifest or the Domicile release differs between Kubernetes clusters.

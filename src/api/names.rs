@@ -44,6 +44,8 @@ pub mod paths {
     pub const APP: &str = "/etc/domicile/app";
     /// Passwords of the declared roles, one file per role. Empty if no roles are declared.
     pub const ROLES: &str = "/etc/domicile/roles";
+    /// Mount path of the Secret with the source of an import.
+    pub const IMPORT: &str = "/etc/domicile/import";
     /// Backup destination and public encryption keys. Empty if backups are disabled.
     pub const BACKUP: &str = "/etc/domicile/backup";
     /// Settings of the witness bucket, if the store has one.
@@ -180,6 +182,12 @@ pub fn app_secret(store: &str) -> String {
 #[must_use]
 pub fn role_secret(store: &str, role: &str) -> String {
     format!("{store}-role-{}", role.replace('_', "-"))
+}
+
+/// Returns the name of the Secret from which instances read the source of an import.
+#[must_use]
+pub fn import_secret(store: &str) -> String {
+    format!("{store}-importer")
 }
 
 /// Returns whether a database or role name has a prefix that Domicile uses for its own objects.

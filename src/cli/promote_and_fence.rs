@@ -165,7 +165,7 @@ pub async fn promote(
             promoted || s.annotations().get(labels::PROMOTE) != Some(&target_name)
         })
     };
-    match tokio::time::timeout(WAIT_TIMEOUT, await_condition(api, name, is_done)).await {
+    match tokio::time::timeout(WAIT_TIMEOUT, Box::pin(await_condition(api, name, is_done))).await {
         Err(_) => bail!(
             "timed out after {}s waiting for {target} to become primary. The request stays pending for 10 minutes; cancel it with \
              `kubectl annotate pds {name} {}-`",
@@ -417,7 +417,11 @@ pub async fn fence(
             instance_status.is_some_and(|e| e.fenced == Some(true)) == should_fence
         })
     };
-    let result = tokio::time::timeout(WAIT_TIMEOUT, await_condition(api, name, is_done)).await;
+    let result = Box::pin(tokio::time::timeout(
+        WAIT_TIMEOUT,
+        await_condition(api, name, is_done),
+    ))
+    .await;
     match result {
         Ok(Ok(_)) if should_fence => Ok(format!(
             "{instance} is fenced: PostgreSQL is stopped, and the instance cannot be promoted until you run `kubectl domicile unfence \

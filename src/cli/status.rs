@@ -17,9 +17,11 @@ use super::output::{OutputArgs, OutputFormat, condition_json, print_text};
 use super::pod_proxy::PodClient;
 use super::text_table::format_table;
 use domicile_api::instance_status::{Replica, Status};
+use domicile_api::privacy_data_store::ImportStatus;
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::residency_policy::Data;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy};
+use domicile_operator::store::import;
 use domicile_operator::store::remote_clusters;
 use domicile_rules::residency::ResidencyPermissions;
 
@@ -172,7 +174,33 @@ pub fn render(snapshot: &StoreSnapshot) -> String {
     for line in format_conditions(&status.conditions) {
         let _ = writeln!(out, "  {line}");
     }
+    out.extend(import::status(&snapshot.store).as_ref().map(render_import));
     out
+}
+
+fn render_import(status: &ImportStatus) -> String {
+    let mut out = format!("\nImport: {}", status.phase.reason());
+    out.extend(status.lag_seconds.map(|seconds| match seconds {
+        0 => ", lag below 1 s".to_owned(),
+        _ => format!(", lag {seconds} s"),
+    }));
+    out.extend(
+        status
+            .retained_wal_bytes
+            .map(|bytes| format!(", the source retains {} MiB of WAL", bytes >> 20)),
+    );
+    for (label, entries) in [
+        ("Blocker", &status.blockers),
+        ("Difference", &status.differences),
+    ] {
+        // The source's application chooses the names in these texts.
+        out.extend(
+            entries
+                .iter()
+                .map(|entry| format!("\n  {label}: {}", entry.replace(char::is_control, " "))),
+        );
+    }
+    out + "\n"
 }
 
 /// Returns the status as JSON. `commitQuorum` and each instance's `replication` are null if the
@@ -212,6 +240,7 @@ pub fn to_json(snapshot: &StoreSnapshot) -> Value {
         "replicationError": snapshot.primary.as_ref().err(),
         "instances": instances,
         "conditions": conditions,
+        "import": import::status(store),
     })
 }
 

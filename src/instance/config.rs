@@ -78,6 +78,8 @@ pub struct InstanceConfig {
     pub app: PathBuf,
     /// Directory with the passwords of declared roles, one file per role.
     pub roles: PathBuf,
+    /// Directory with the source of an import.
+    pub import: PathBuf,
     /// Directory with the backup destination. Empty if backups are disabled.
     pub backup: PathBuf,
     /// Directory with the settings of the bucket that holds the witness (a tie-breaking voter
@@ -170,6 +172,7 @@ impl From<InstanceArgs> for InstanceConfig {
             tls: args.tls,
             app: args.app,
             roles: args.roles,
+            import: paths::IMPORT.into(),
             backup: args.backup,
             witness: args.witness,
             bin: args.bin,

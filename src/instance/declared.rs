@@ -68,6 +68,12 @@ pub struct DeclaredObjects {
 }
 
 impl DeclaredObjects {
+    /// Leaves the application's database to an import.
+    pub fn omit_app_database(&mut self) {
+        self.extensions.remove(&self.app_database);
+        self.locales.remove(&self.app_database);
+    }
+
     #[must_use]
     pub fn from_store(store: &PrivacyDataStore, passwords: &RolePasswords) -> Self {
         let spec = &store.spec;

@@ -31,6 +31,7 @@ pub mod archiving;
 pub mod config;
 pub mod declared;
 pub mod drills;
+mod import;
 mod install;
 pub mod journal_schema;
 pub mod manager;

@@ -11,6 +11,7 @@
 //! - `report`, [`readiness`] and `remote_status` publish the status of this instance and of
 //!   instances in remote clusters.
 //! - `archiver` supervises the process that uploads WAL and base backups.
+//! - `import` supervises the import of an existing database.
 //! - `job` runs long operations in the background and wakes the loop when they finish.
 //! - `parameters` validates the user's PostgreSQL parameters, and `minimums` changes those that a
 //!   standby must match.
@@ -24,6 +25,7 @@
 
 mod apply;
 mod archiver;
+mod import;
 mod job;
 mod lifecycle;
 mod logical_slots;

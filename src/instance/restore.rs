@@ -149,7 +149,16 @@ pub async fn run(args: RestoreArgs, stop: CancellationToken) -> anyhow::Result<(
             axum::Router::new().route(PROGRESS_PATH, route),
         ));
     }
-    let restoring = Box::pin(restore(&args, &children, &progress));
+    let restoring = async {
+        let attempt = |target| Box::pin(restore(&args, &children, &progress, target));
+        match attempt(None).await {
+            // The random recovery target of a test can precede the cutover.
+            Err(error) if args.drill && error.is::<UnfinishedImportError>() => {
+                attempt(Some(RecoveryTarget::Latest)).await
+            }
+            result => result,
+        }
+    };
     let result = tokio::select! {
         result = restoring => result,
         () = progress.wait_for_stall(TEST_STALL_TIMEOUT), if args.drill => Err(anyhow!("the restore made no progress for 24 hours")),
@@ -169,9 +178,11 @@ async fn restore(
     args: &RestoreArgs,
     children: &reaper::ChildRegistry,
     progress: &ProgressMeter,
+    other_target: Option<RecoveryTarget>,
 ) -> anyhow::Result<RestoreRecord> {
     let volume = Volume::open(&args.volume)?;
-    let (mounted, request) = read_request(&args.restore)?;
+    let (mounted, mut request) = read_request(&args.restore)?;
+    request.recovery_target = other_target.unwrap_or(request.recovery_target);
     if volume.pgdata().exists() {
         info!("skipping the restore: the volume already contains data");
         return provenance::existing_record(&volume, &request);
@@ -249,6 +260,7 @@ async fn restore(
         )
         .await?;
     let recovery_time = started.elapsed();
+    check_import_finished(&mut server, &request.database).await?;
     check_owner_exists(&server, &request).await?;
     let connection_limit = replay_role::admit(&server, &request.database).await?;
     subscriptions::disable_all(&server).await?;
@@ -416,6 +428,31 @@ fn check_database_matches(
          completes)",
         lineage.database
     ))
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the store was still importing its database at the recovery target; choose a time after the cutover"
+)]
+struct UnfinishedImportError;
+
+/// The erasure journal lacks the erasures that an import received from its source.
+async fn check_import_finished(
+    server: &mut RecoveredPostgres,
+    database: &str,
+) -> anyhow::Result<()> {
+    if server
+        .connect("postgres")
+        .await?
+        .client
+        .query_opt(crate::import::IS_CLOSED_SQL, &[&database])
+        .await?
+        .is_some()
+    {
+        server.stop().await?;
+        bail!(UnfinishedImportError);
+    }
+    Ok(())
 }
 
 /// Verifies that the requested owner exists in the restored database cluster, for backups whose

@@ -76,9 +76,23 @@ pub struct DesiredAccess {
     pub workflows: Vec<RightsAccess>,
     /// When a failover may last have lost commits, and with them opt-outs.
     pub commits_lost_at: Option<Timestamp>,
+    /// Whether the application's database is closed for an import.
+    pub is_importing: bool,
 }
 
 impl DesiredAccess {
+    /// Until the cutover, workers erase only at the source, whose next update would undo an erasure here.
+    #[must_use]
+    pub fn during_import(mut self, is_importing: bool) -> Self {
+        for workflow in self.workflows.iter_mut().filter(|_| is_importing) {
+            workflow.tables.clear();
+        }
+        Self {
+            is_importing,
+            ..self
+        }
+    }
+
     fn scanners(&self) -> impl Iterator<Item = String> {
         self.workflows
             .iter()
@@ -99,6 +113,7 @@ impl DesiredAccess {
         workflows.sort_by(|a, b| a.workflow.cmp(&b.workflow));
         Self {
             database: store.spec.database.name.clone(),
+            is_importing: false,
             workflows,
             commits_lost_at: status
                 .and_then(|s| commits_lost_at(s.last_failover.as_ref()?, store.spec.durability)),
@@ -332,6 +347,10 @@ async fn reconcile(
             mark_incomplete(&connection.client, at).await?;
         }
     }
+    if desired.is_importing {
+        reconcile_additional_journals(&desired, &socket, candidates, &mut report).await;
+        return Ok(report);
+    }
     // This also runs if no workflow needs access, to revoke earlier grants and to check the journal.
     let mut connection = connect(&socket, &desired.database).await?;
     adoption::adopt_once(&mut connection.client, &socket, &desired.database).await?;
@@ -455,6 +474,7 @@ mod tests {
 
     fn desired_access(workflows: &[&str]) -> DesiredAccess {
         DesiredAccess {
+            is_importing: false,
             database: "app".into(),
             workflows: workflows
                 .iter()

@@ -63,6 +63,7 @@ pub mod failover_events;
 pub mod first_primary;
 mod hardening;
 pub mod image;
+pub mod import;
 pub mod instances;
 pub mod lifecycle;
 pub mod lost_volumes;

@@ -8,6 +8,7 @@
 //! - [`drill`]: the preconditions, progress and verdict of failover drills (chaos tests)
 //! - [`whatif`]: the predicted effect of instance failures
 //! - [`audit_log`]: signed checkpoints and offline verification of the audit log
+//! - [`import`]: what the operator passes to an import
 //! - [`schedule`]: cron schedules
 //!
 //! This crate performs no I/O and never reads the clock. Callers pass in the observed state and the
@@ -16,6 +17,7 @@
 pub mod audit_log;
 pub mod deadlines;
 pub mod drill;
+pub mod import;
 pub mod placement;
 pub mod residency;
 pub mod scaling;

@@ -9,17 +9,21 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use uuid::Uuid;
 
 use crate::lease::{LocalLease, RENEW_INTERVAL};
 use crate::step_loop::LoopContext;
 use domicile_connectors::{Connector, ConnectorLimits};
 use domicile_requests::model::Identifiers;
+use domicile_requests::workflow_file::Workflow;
 
 /// The number of timeouts after which a step runs in the background.
 pub const SLOW_AFTER_TIMEOUTS: u32 = 2;
 /// The server's timeout is four fifths of this: one hour.
 pub const MAX_TIMEOUT: Duration = Duration::from_secs(4500);
+/// A longer attempt that fails is followed by a pause of the same length, because its locks can block other erasures.
+pub const PAUSE_AFTER: Duration = Duration::from_secs(300);
 /// Steps that other workers complete are never removed, so their number needs a limit.
 const MAX_TRACKED_STEPS: usize = 10_000;
 
@@ -46,6 +50,11 @@ impl TimeoutCounts {
         *counts.entry(request).or_default() += 1;
     }
 
+    /// Gives every step another try with the usual timeout.
+    pub fn demote_all(&self) {
+        self.lock().values_mut().for_each(|count| *count = 1);
+    }
+
     pub fn remove(&self, request: Uuid) {
         self.lock().remove(&request);
     }
@@ -70,18 +79,24 @@ pub fn extended_limits(failures: u32) -> ConnectorLimits {
 /// cover the data subject, or rows that the erasure reaches.
 pub async fn abandon_on_new_hold(
     context: &LoopContext,
+    workflow: &watch::Receiver<Workflow>,
     known: &[Identifiers],
     lease: &LocalLease,
 ) -> Infallible {
+    let mut has_failed = false;
     loop {
         tokio::time::sleep(RENEW_INTERVAL).await;
-        // While the ledger is unavailable, no hold can be placed and the lease expires.
+
         let held = context
             .ledger
             .held_subjects(&context.keys, &context.target.name)
             .await;
-        if held
-            .is_ok_and(|held| held != known && held.iter().any(|subject| !known.contains(subject)))
+        // One error may be a failover of the ledger. More may be a hold that cannot be decrypted.
+        let had_failed = std::mem::replace(&mut has_failed, held.is_err());
+        if workflow.borrow().lacks_holds()
+            || held.map_or(had_failed, |held| {
+                held != known && held.iter().any(|subject| !known.contains(subject))
+            })
         {
             lease.abandon();
         }

@@ -562,3 +562,40 @@ async fn ready_status_does_not_authorize_an_edited_location() {
     }))
     .await;
 }
+
+#[tokio::test]
+async fn import_is_cleared_only_if_erasures_reach_both_sides() {
+    let fixture = OperatorFixture::new().await;
+    let from = |key: &str| json!({"secretKeyRef": {"name": "old", "key": key}});
+    let uri = |role: &str| {
+        k8s_openapi::ByteString(format!("postgresql://{role}:secret@old.invalid/shop").into())
+    };
+    fixture.server.update(&format!("{SECRETS_PATH}/old"), |secret| *secret = json!({"metadata": {"name": "old"}, "data": {"import": uri("importer"), "erase": uri("eraser")}}));
+    fixture.server.update(STORE_PATH, |store| {
+        store["spec"]["import"] = json!({"uriFrom": from("import")});
+    });
+    let source = json!({"name": "old", "type": "PostgreSQL", "postgresql": {"urlFrom": from("erase"), "erase": []}});
+    let store = json!({"name": "new", "type": "PostgreSQL", "postgresql": {"storeRef": {"name": "s"}, "erase": []}});
+    for (targets, expected) in [
+        (json!([source]), "but not in the store"),
+        (json!([store]), "would leave erased data"),
+        (json!([source, store]), r#""erasureRoles":["eraser"]"#),
+    ] {
+        let workflow = json!({"metadata": {"name": "w", "namespace": "n"}, "spec": {"ledgerRef": {"name": "s"}, "residencyPolicyRef": {"name": "p"},
+            "regimes": ["eu-gdpr"], "identifiers": ["id"], "targets": targets, "workers": {"pools": []}}});
+        fixture
+            .reconcile_store(&OperatorFixture::backup_controller_with(
+                &fixture.ctx,
+                serde_json::from_value(workflow).unwrap(),
+                Vec::new(),
+            ))
+            .await;
+        let clearance =
+            String::from_utf8(fixture.secret("s-importer")["clearance.json"].clone()).unwrap();
+        assert!(
+            clearance.contains(expected)
+                && clearance.contains("add a target") == targets[1].is_null(),
+            "{clearance}"
+        );
+    }
+}

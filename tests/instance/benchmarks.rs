@@ -5,16 +5,16 @@
 //! The `clients` module measures how failovers affect clients.
 
 mod clients;
+mod lifecycle;
 mod pgbackrest;
 mod restores;
 
-use std::fs::File;
-use std::io::Write as _;
 use std::path::Path;
-use std::sync::OnceLock;
+
 use std::time::{Duration, Instant};
 
 use domicile_test_support::bench_results::{BenchResult, format_table};
+use domicile_test_support::bench_run::{is_selected, write_results};
 use nix::sys::signal::Signal;
 use tokio::process::Command;
 
@@ -25,21 +25,6 @@ use crate::minio::Minio;
 use crate::subnet::Subnet;
 use domicile::instance::archiving::control::read_status;
 use domicile::shared::lsn::parse_lsn;
-
-/// The results file named by `DOMICILE_FIGURES`, which scripts/bench sets.
-static RESULTS_FILE: OnceLock<File> = OnceLock::new();
-
-/// Opens the results file before the process drops root privileges. Returns whether a benchmark is
-/// running.
-pub fn open_results_file() -> bool {
-    let Some(path) = std::env::var_os("DOMICILE_FIGURES") else {
-        return false;
-    };
-    let file =
-        File::create(&path).unwrap_or_else(|e| panic!("failed to create {}: {e}", path.display()));
-    RESULTS_FILE.set(file).unwrap();
-    true
-}
 
 /// Creates about 700 MiB of rows and a larger amount of WAL, which compresses to a little over half
 /// its size.
@@ -73,20 +58,6 @@ async fn backup() {
     );
     print!("\n{}", format_table(&results));
     write_results(&results);
-}
-
-/// Returns whether `CASES` is empty or lists `case`.
-fn is_selected(case: &str) -> bool {
-    let cases = std::env::var("CASES").unwrap_or_default();
-    cases.is_empty() || cases.split([',', ' ']).any(|c| c == case)
-}
-
-/// Writes the results as JSON for scripts/bench.
-fn write_results(results: &[BenchResult]) {
-    if let Some(mut file) = RESULTS_FILE.get() {
-        let json = serde_json::to_string_pretty(results).unwrap();
-        writeln!(file, "{json}").unwrap();
-    }
 }
 
 async fn flush_lsn(node: &Node) -> u64 {

@@ -5,7 +5,7 @@ use domicile::api::PrivacyDataStore;
 use domicile::api::privacy_data_store::{PrivacyDataStoreSpec, declared_fingerprint};
 use serde_json::{Value, json};
 
-use crate::fixture::{Fixture, Node, PASSWORD, poll_until, postgres_bin_dir, psql, wait_until};
+use crate::fixture::{Fixture, Node, PASSWORD, poll_until, psql, wait_until};
 use crate::workflow_access::conninfo;
 
 /// Replaces the declared extensions and databases in the spec.
@@ -209,40 +209,4 @@ async fn restores_owner_of_application_database() {
         let migration = "CREATE TABLE next_migration (id int); DROP TABLE next_migration";
         node.app_sql(migration).await.unwrap();
     }
-}
-
-#[tokio::test]
-async fn documented_dump_and_restore_works_with_declared_extensions() {
-    let fixture = Fixture::new(1, "Preferred");
-    let node = fixture.start(1);
-    let extensions = ["citext", "pg_trgm"];
-    let second = json!([{ "name": "second", "extensions": extensions }]);
-    declare(&fixture, &extensions, &second);
-    wait_for_declared(&fixture, 1, &[]).await;
-    let create_table = "CREATE TABLE customer AS SELECT 'Ann'::citext AS name; COMMENT ON TABLE customer IS 'kept'";
-    node.app_sql(create_table).await.unwrap();
-
-    let manual = include_str!("../../docs/upgrading.md");
-    let (_, section) = manual.split_once("## Dump and restore").unwrap();
-    let (_, commands) = section.split_once("```sh").unwrap();
-    let (commands, _) = commands.split_once("```").unwrap();
-    let target = conninfo(&fixture, &node, "second", "app", None);
-    let output = tokio::process::Command::new("/bin/sh")
-        .args(["-ec", commands])
-        .current_dir(fixture.dir.path())
-        .env_clear()
-        .env(
-            "PATH",
-            format!("{}:/usr/bin:/bin", postgres_bin_dir().display()),
-        )
-        .env("PGPASSWORD", PASSWORD)
-        .env("DATABASE_URL", node.app_conninfo(""))
-        .env("OTHER_DATABASE_URL", &target)
-        .output();
-    let output = output.await.unwrap();
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{errors}");
-    let restored =
-        "SELECT name, obj_description('customer'::regclass) FROM customer WHERE name = 'ANN'";
-    assert_eq!(psql(&target, restored).await.as_deref(), Ok("Ann|kept"));
 }

@@ -306,6 +306,7 @@ impl Fixture {
             tls,
             app,
             roles: self.path(instance, "roles"),
+            import: self.dir.path().join("import"),
             backup: self.path(instance, "backup"),
             bin: Some(self.bin_dir.clone()),
             listen: address.to_string(),

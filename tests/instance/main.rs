@@ -31,7 +31,9 @@ mod drivers;
 mod failover;
 mod freeze;
 mod history;
+mod import;
 mod key_replication;
+mod large_archive;
 mod libraries;
 mod locale;
 mod logical_slots;
@@ -41,6 +43,7 @@ mod multi_cluster_backups;
 mod parameters;
 mod pooler_failover;
 mod pooler_sessions;
+mod production_settings;
 mod released;
 mod replication;
 mod residue;
@@ -54,6 +57,7 @@ mod single_instance;
 mod switchover;
 mod temp_files;
 mod tenants;
+mod unreliable_proxy;
 mod usage_metrics;
 mod wal_size;
 mod watchdog;
@@ -88,7 +92,7 @@ mod servers {
 /// `user`.
 fn init_test_process(user: Option<&User>) {
     // Debug logging would distort the benchmarks.
-    if !benchmarks::open_results_file() {
+    if !domicile_test_support::bench_run::open_results_file() {
         log::init(LevelFilter::DEBUG, is_safe_to_log);
     }
     if let Some(user) = user {

@@ -38,7 +38,11 @@ pub fn request_access(fixture: &Fixture, access: Vec<RightsAccess>) {
 
 /// Issues a client certificate for the common name and returns its directory.
 fn issue_client_cert(fixture: &Fixture, name: &str) -> PathBuf {
-    let dir = fixture.dir.path().join(format!("client-{name}"));
+    // To libpq, a key path with a colon names an OpenSSL engine.
+    let dir = fixture
+        .dir
+        .path()
+        .join(format!("client-{}", name.replace(':', "-")));
     fixture.ca.write_tls_secret(&dir, name);
     dir
 }

@@ -18,43 +18,10 @@ mod scan;
 mod stack;
 mod systems;
 
-use std::fs::File;
-use std::io::Write as _;
-use std::sync::OnceLock;
-
 use self::systems::KINDS;
 use crate::connectors::opensearch_faults;
 use domicile_test_support::bench_results::{BenchResult, format_table};
-
-/// The results file. scripts/bench passes its path in `DOMICILE_FIGURES`.
-static RESULTS_FILE: OnceLock<File> = OnceLock::new();
-
-/// Creates the results file, which must happen before the process drops root privileges. Returns
-/// whether this is a benchmark run.
-pub fn prepare() -> bool {
-    let Some(path) = std::env::var_os("DOMICILE_FIGURES") else {
-        return false;
-    };
-    let file =
-        File::create(&path).unwrap_or_else(|e| panic!("can't write {}: {e}", path.display()));
-    RESULTS_FILE.set(file).unwrap();
-    true
-}
-
-pub fn is_benchmark_run() -> bool {
-    RESULTS_FILE.get().is_some()
-}
-
-fn write_results(results: &[BenchResult]) {
-    if let Some(mut file) = RESULTS_FILE.get() {
-        let json = serde_json::to_string_pretty(results).unwrap();
-        writeln!(file, "{json}").unwrap();
-    }
-}
-
-fn env_or(name: &str, default: u32) -> u32 {
-    std::env::var(name).map_or(default, |n| n.parse().expect("a number"))
-}
+use domicile_test_support::bench_run::{env_or, write_results};
 
 /// Returns whether `cases` selects `case` by name or by group: `ratio` includes `ratio/redis`. An
 /// empty list selects every case.

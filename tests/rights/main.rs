@@ -52,7 +52,7 @@ mod servers {
 /// Sets up the test process before it drops root privileges to `user`.
 fn init_test_process(user: Option<&User>) {
     // Benchmarks log only errors, so that logging does not distort their results.
-    let is_benchmark = benchmarks::prepare();
+    let is_benchmark = domicile_test_support::bench_run::open_results_file();
     let level = if is_benchmark {
         LevelFilter::ERROR
     } else {

@@ -13,6 +13,7 @@
 )]
 
 mod account_lookups;
+mod benchmarks;
 mod checker;
 mod config_changes;
 mod exports;
@@ -23,6 +24,7 @@ mod multi_cluster;
 mod operations;
 mod relay;
 mod scaling;
+mod slow_erasures;
 mod subjects;
 mod throttling;
 
@@ -63,6 +65,7 @@ mod servers {
 /// Starts the mount helper before the process drops root. Logging is not set up, because the tests
 /// only inspect the logs of the gateway and the workers.
 fn init_test_process(user: Option<&User>) {
+    domicile_test_support::bench_run::open_results_file();
     if let Some(user) = user {
         volume::start_mount_helper(user.uid.as_raw(), user.gid.as_raw());
     }

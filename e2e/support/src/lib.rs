@@ -23,6 +23,7 @@
 )]
 
 pub mod bench_results;
+pub mod bench_run;
 #[cfg(feature = "identity-provider")]
 pub mod cloud_storage;
 pub mod clusters;

@@ -21,6 +21,7 @@ pub const PORT: u16 = 15433;
 pub struct PostgresServer {
     pub address: String,
     pub dir: TempDir,
+    pub bin_dir: PathBuf,
     process: Mutex<Option<Child>>,
 }
 
@@ -40,6 +41,7 @@ impl PostgresServer {
         let server = Self {
             address: Subnet::new().address(1).to_string(),
             dir: test_process.temp_dir(),
+            bin_dir: postgres_bin_dir(),
             process: Mutex::new(None),
         };
         ca.write_tls_secret(&server.path("tls"), &server.address);
@@ -76,7 +78,7 @@ impl PostgresServer {
             .open(self.path("log"))
             .unwrap();
         let tls = self.path("tls");
-        let mut command = Command::new(postgres_bin_dir().join("postgres"));
+        let mut command = Command::new(self.bin_dir.join("postgres"));
         command.arg("-D").arg(self.data_dir());
         // These settings are passed as arguments so that a copy of the data directory does not
         // inherit them.

@@ -34,7 +34,14 @@ pub async fn poll_until<F: AsyncFnMut() -> bool>(mut condition: F) -> bool {
     let start = Instant::now();
     while !condition().await {
         let elapsed = start.elapsed();
-        if elapsed >= WAIT_TIMEOUT {
+        if elapsed
+            >= WAIT_TIMEOUT
+                * if crate::bench_run::is_benchmark_run() {
+                    10
+                } else {
+                    1
+                }
+        {
             return false;
         }
         tokio::time::sleep((elapsed / 20).clamp(POLL_INTERVAL_BOUNDS[0], POLL_INTERVAL_BOUNDS[1]))

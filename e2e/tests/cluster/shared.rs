@@ -11,6 +11,7 @@ mod declared;
 mod erasure_outcomes;
 mod external;
 mod gitops;
+mod import;
 mod lifecycle;
 mod parameters;
 mod pooler;

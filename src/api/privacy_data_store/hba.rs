@@ -45,7 +45,7 @@ pub struct HbaRule {
     #[x_kube(validation = Rule::new(ADDRESS_RULE).message("invalid address: use CIDR notation, such as 10.2.0.0/16 or fd00::/8"))]
     pub address: Option<String>,
 
-    /// How matching clients authenticate: `Password` (SCRAM-SHA-256), `Certificate` (signed by the store's CA, with the role as its common
+    /// How matching clients authenticate: `Password` (SCRAM-SHA-256), `Certificate` (signed by the store's CA, with `role:NAME` as its common
     /// name) or `Reject`.
     pub method: HbaMethod,
 }

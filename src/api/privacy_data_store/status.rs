@@ -25,7 +25,8 @@ pub struct PrivacyDataStoreStatus {
     /// certificates are valid and not about to expire. `Provisioned`: the volumes match `spec.storage`. `BackedUp`: point-in-time recovery
     /// is possible for the last `spec.backup.keepDays` days. `Declared`: the databases, roles and extensions in the spec exist. `PoolsFit`:
     /// the connection pools fit within `max_connections`. `Hardened`: no known vulnerability or privilege weakens the store's access
-    /// boundaries. Multi-cluster stores also have these conditions. `ClustersAgree`: all Kubernetes
+    /// boundaries. `Imported`: the import in `spec.import` is complete.
+    /// Multi-cluster stores also have these conditions. `ClustersAgree`: all Kubernetes
     /// clusters have the same release and store-wide settings. `KeysReplicated`: at least two clusters hold each encryption key.
     /// `KeysDestroyed`: every cluster has deleted the expired keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -531,6 +532,11 @@ pub struct InstanceStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 128))]
     pub signed_by: Option<String>,
+
+    /// Progress of the import in `spec.import`. Reported by the primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(merge_strategy = MapMerge::Atomic)]
+    pub import: Option<super::ImportStatus>,
 
     /// Version to which the instance's Domicile release migrates the schemas of ledgers. Reported by the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]

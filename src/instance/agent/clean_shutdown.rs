@@ -16,7 +16,7 @@ use crate::poolers::SwitchoverNotice;
 use crate::postgres::process_kind;
 use crate::postgres::process_tree;
 use crate::postgres::procfs::ProcessId;
-use crate::postgres::session::Session;
+use crate::postgres::session::{PostgresSocket, Session};
 use crate::postgres::wal;
 use domicile_failover::Lsn;
 
@@ -101,6 +101,16 @@ impl LocalPostgres {
                 senders = WalSenders::query(session, successor.as_deref())
                     .await
                     .unwrap_or_default();
+                // Without the pause, the next primary repeats the copy of an import.
+                let socket = PostgresSocket {
+                    run_dir: self.run_dir.clone(),
+                    port: self.port,
+                };
+                let _ = tokio::time::timeout(
+                    timeout / 5,
+                    Box::pin(crate::import::pause(session, socket)),
+                )
+                .await;
                 // Checkpoint now to shorten the shutdown checkpoint, during which clients cannot
                 // connect. This is the last statement because a checkpoint that times out still
                 // blocks the session.

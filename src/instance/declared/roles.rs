@@ -159,16 +159,18 @@ async fn add_administrator_groups(
     session: &Session,
     roles: &mut [DeclaredRole],
 ) -> anyhow::Result<BTreeMap<String, ObservedRole>> {
-    // Members of an administrator are left out, because memberships cannot form a cycle.
+    // Present and future members of an administrator are left out, because memberships cannot form a cycle.
     const GROUPS_SQL: &str = "SELECT g.rolname::text FROM pg_roles g \
         WHERE (g.rolname !~ '^(pg_|domicile)|,' OR g.rolname IN ('pg_monitor', 'pg_signal_backend', 'pg_checkpoint')) AND NOT EXISTS \
           (SELECT FROM pg_roles a WHERE a.rolname = ANY (string_to_array($1, ',')::name[]) AND pg_has_role(g.oid, a.oid, 'MEMBER'))";
-    let names = Vec::from_iter(
-        roles
-            .iter()
-            .filter(|role| role.privileges.is_some())
-            .map(|role| role.name.as_str()),
-    );
+    let mut names = Vec::new();
+    while let Some(role) = roles.iter().find(|role| {
+        !names.contains(&role.name)
+            && (role.privileges.is_some()
+                || role.member_of.iter().any(|group| names.contains(group)))
+    }) {
+        names.push(role.name.clone());
+    }
     let rows = session.query(GROUPS_SQL, &[&names.join(",")]).await?;
     let mut groups: Vec<String> = rows
         .iter()

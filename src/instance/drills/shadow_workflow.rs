@@ -80,6 +80,7 @@ pub(super) async fn ensure(
     );
     execute(&connection.client, &sql).await?;
     let privileges = DesiredAccess {
+        is_importing: false,
         database: run.clone(),
         workflows: vec![shadow.clone()],
         commits_lost_at: None,

@@ -37,6 +37,7 @@ impl Manager {
             anyhow::bail!("the PostgreSQL binaries were not found");
         };
         self.maintenance = MaintenanceState::default();
+        crate::import::remove_dump(self.context.volume.root()).await?;
         let conf = self.context.config.run_dir.join("conf");
         let user = std::fs::read_to_string("/etc/passwd")
             .ok()
@@ -220,6 +221,7 @@ impl Manager {
             postmaster,
             by_agent,
         });
+        self.maintenance.importer = None;
         let running = self.postgres.take();
         let requested = by_agent || running.as_ref().is_some_and(|p| p.stopping_since.is_some());
         let is_primary = running

@@ -26,7 +26,7 @@ use crate::postgres::usage::{self, ResourceUsage};
 use crate::postgres::volume_growth::{GrowthTracker, VolumeUsage};
 use crate::postgres::{hba, roles, server_status, wal_size};
 use crate::replication::unauthorized_clients::UnauthorizedClientDetector;
-use crate::{agent, declared, drills, residue, workflows};
+use crate::{agent, declared, drills, import, residue, workflows};
 use domicile_shared::files;
 
 /// How often to query for parameters that are pending a restart, and to repeat a reload that had no
@@ -134,6 +134,9 @@ pub(super) struct MaintenanceState {
     pub(super) stat_statements_error: String,
     /// Removes residue on a standby, by means of restartpoints.
     pub(super) restartpoints: residue::StandbyCleaner,
+    /// Whether the application's database is closed for an import. Only a primary checks this.
+    pub(super) is_importing: bool,
+    pub(super) importer: Option<import::Importer>,
 }
 
 impl Manager {
@@ -183,6 +186,9 @@ impl Manager {
                     self.reconcile_drills(mode, &server_status);
                 }
                 self.reconcile_declared(mode);
+                if mode == RunMode::Primary {
+                    self.reconcile_import();
+                }
                 self.clean_up_residue(mode, &server_status);
             }
             // A promotion is in progress and the agent has not reported it yet. The replication
@@ -299,6 +305,7 @@ impl Manager {
             primary_minimums: &self.maintenance.primary_minimums,
             stat_statements_enabled: self.maintenance.stat_statements_enabled,
             standby_slots: self.slot_sync.standby_slots.as_ref(),
+            is_importing: self.maintenance.is_importing,
             rewrite_days: self.maintenance.residue.rewrite_days(),
         });
         let (_, hba_fingerprint) = settings::append_fingerprint(hba_conf.clone());
@@ -515,9 +522,24 @@ impl Manager {
             if self.maintenance.login.is_none() {
                 return Ok(());
             }
-            roles::ensure_database(session, &store.spec.database).await?;
+            match store.spec.import {
+                Some(_) => {
+                    import::create_closed_database(
+                        &self.postgres_socket(),
+                        &store.spec.database.name,
+                        "",
+                    )
+                    .await?;
+                }
+                None => roles::ensure_database(session, &store.spec.database).await?,
+            }
         }
-        if due {
+        if self.maintenance.is_importing || !self.maintenance.roles_ready {
+            self.maintenance.is_importing = session
+                .query_exists(import::IS_CLOSED_SQL, &[&store.spec.database.name])
+                .await?;
+        }
+        if due && !self.maintenance.is_importing {
             roles::restore_database_owner(session, &store.spec.database).await?;
         }
         self.maintenance.roles_ready = true;
@@ -534,7 +556,8 @@ impl Manager {
         if mode != RunMode::Primary || !self.maintenance.roles_ready {
             return;
         }
-        let desired = workflows::DesiredAccess::from_store(store);
+        let desired = workflows::DesiredAccess::from_store(store)
+            .during_import(self.maintenance.is_importing);
         let socket = self.postgres_socket();
         self.maintenance
             .privileges
@@ -546,8 +569,11 @@ impl Manager {
         if let (Some(store), RunMode::Primary, true) =
             (&self.store_cache.store, mode, self.maintenance.roles_ready)
         {
-            let desired =
+            let mut desired =
                 declared::DeclaredObjects::from_store(store, &self.secrets.role_passwords);
+            if self.maintenance.is_importing {
+                desired.omit_app_database();
+            }
             let socket = self.postgres_socket();
             self.maintenance
                 .declared
@@ -625,11 +651,9 @@ impl Manager {
 
     /// Removes the residue of erased rows from PostgreSQL's files, in the background.
     fn clean_up_residue(&mut self, mode: RunMode, server_status: &server_status::ServerStatus) {
-        let desired = self
-            .store_cache
-            .store
-            .as_deref()
-            .map(workflows::DesiredAccess::from_store);
+        let desired = self.store_cache.store.as_deref().map(|store| {
+            workflows::DesiredAccess::from_store(store).during_import(self.maintenance.is_importing)
+        });
         let Some(desired) = desired.filter(|w| !w.workflows.is_empty()) else {
             self.maintenance.residue = residue::ResidueCleaner::default();
             return;

@@ -466,6 +466,7 @@ impl Manager {
             parameters: Some(self.parameters.loaded_fingerprint().to_owned()),
             parameters_trouble: self.parameters_error(),
             ledger_schema: Some(domicile_ledger::migrate::SCHEMA_VERSION),
+            import: self.import_status(),
             feature_level: Some(feature_level::CURRENT),
             ..InstanceStatus::default()
         }

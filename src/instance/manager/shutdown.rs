@@ -13,8 +13,8 @@ use crate::agent::AgentInput;
 use crate::postgres::postmaster::ShutdownMode;
 use crate::probes::StatusSnapshot;
 
-/// The part of the pod's grace period of 75 seconds that the shutdown itself cannot need.
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(19);
+/// Short, because a node shutdown may grant a pod only 15 seconds. A requested switchover waits longer.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Manager {
     /// Cancels background jobs, steps down and stops PostgreSQL.
@@ -27,8 +27,8 @@ impl Manager {
         {
             let checkpoint = self.postgres_socket().checkpoint(CHECKPOINT_TIMEOUT);
             tokio::select! {
-                            () = checkpoint => {}
-                            _ = self.channels.shutdown.wait_for(|mode| *mode == Some(ShutdownMode::Immediate)) => {}
+                () = checkpoint => {}
+                _ = self.channels.shutdown.wait_for(|mode| *mode == Some(ShutdownMode::Immediate)) => {}
             }
         }
         self.report_stopping();

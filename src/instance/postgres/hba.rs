@@ -9,7 +9,7 @@ use domicile_api::names::rights::GROUP_ROLE;
 use domicile_api::names::{REPLICATION_ROLE, SUPERUSER, drills};
 use domicile_api::privacy_data_store::{HbaMethod, HbaRule};
 use domicile_coordination::schema;
-use domicile_shared::postgres::local::{CLEANUP_ROLE, Login, REPLAY_ROLE};
+use domicile_shared::postgres::local::{CLEANUP_ROLE, IMPORT_ROLE, Login, REPLAY_ROLE};
 
 /// Renders `pg_hba.conf`, which is the same for every instance. The user's `rules` follow the lines
 /// that decide on replication and on Domicile's roles, and so cannot affect them.
@@ -18,7 +18,7 @@ pub fn render_hba_conf(rules: &[HbaRule]) -> String {
     format!(
         "# Written by Domicile; changes are overwritten.\n\
          # This instance's manager only, known by its operating system user.\n\
-         local all {SUPERUSER},{CLEANUP_ROLE},{REPLAY_ROLE} peer map=domicile\n\
+         local all {SUPERUSER},{CLEANUP_ROLE},{REPLAY_ROLE},{IMPORT_ROLE} peer map=domicile\n\
          local all all reject\n\
          local replication {SUPERUSER} peer map=domicile\n\
          local replication all reject\n\
@@ -30,7 +30,7 @@ pub fn render_hba_conf(rules: &[HbaRule]) -> String {
          host replication all all reject\n\
          # The same, to rewind a copy to the primary's: it may read files there, as it could by replicating.\n\
          hostssl {DATABASE} {REPLICATION_ROLE} all cert map=domicile_instances\n\
-         host all {SUPERUSER},{REPLICATION_ROLE},{CLEANUP_ROLE},{REPLAY_ROLE} all reject\n\
+         host all {SUPERUSER},{REPLICATION_ROLE},{CLEANUP_ROLE},{REPLAY_ROLE},{IMPORT_ROLE} all reject\n\
          # Gateways, workers and the operator, for privacy requests: by a certificate in their role's name, never by\n\
          # password. While there is no such group, this line is nobody's.\n\
          hostssl all +{GROUP_ROLE} all cert map=domicile_rights\n\
@@ -64,7 +64,7 @@ fn render_rule(rule: &HbaRule) -> Option<String> {
         HbaMethod::Reject => "reject",
         _ if !rule.has_valid_address() => return None,
         HbaMethod::Password => "scram-sha-256",
-        HbaMethod::Certificate => "cert",
+        HbaMethod::Certificate => "cert map=domicile_clients",
     };
     let address = rule
         .address
@@ -80,7 +80,8 @@ fn render_rule(rule: &HbaRule) -> Option<String> {
 
 /// Renders `pg_ident.conf`, which maps the instance manager's `os_user` to its logins, the
 /// certificates of the instances of `store` (this PostgreSQL cluster) to the replication role, and a
-/// worker's certificate also to its logins for the ledger and for the content scan.
+/// worker's certificate also to its logins for the ledger and for the content scan. A client's common name has
+/// a prefix, so that it cannot be an instance's.
 ///
 /// A store name contains only lowercase letters, digits and `-`, so it needs no escaping in the
 /// regular expression.
@@ -89,6 +90,7 @@ pub fn render_ident_conf(store: &str, os_user: &str) -> String {
     format!(
         "# Written by Domicile; changes are overwritten.\n\
          {}domicile_instances \"/^{store}-[0-9]+$\" {REPLICATION_ROLE}\n\
+         domicile_clients \"/^role:(.*)$\" \\1\n\
          domicile_rights \"/^(.*)$\" \\1\n\
          domicile_rights \"/^(rights-.*)-worker$\" \\1-ledger\n\
          domicile_rights \"/^(rights-.*)-worker$\" \\1-scanner\n",
@@ -129,7 +131,7 @@ mod tests {
         assert_eq!(
             rules,
             [
-                "local all postgres,domicile-cleanup,domicile-replay peer map=domicile",
+                "local all postgres,domicile-cleanup,domicile-replay,domicile-import peer map=domicile",
                 "local all all reject",
                 "local replication postgres peer map=domicile",
                 "local replication all reject",
@@ -138,7 +140,7 @@ mod tests {
                 "hostssl replication domicile_replication all cert map=domicile_instances",
                 "host replication all all reject",
                 "hostssl postgres domicile_replication all cert map=domicile_instances",
-                "host all postgres,domicile_replication,domicile-cleanup,domicile-replay all reject",
+                "host all postgres,domicile_replication,domicile-cleanup,domicile-replay,domicile-import all reject",
                 "hostssl all +domicile_rights all cert map=domicile_rights",
                 "hostssl samerole +domicile_drills all cert",
                 "host all +domicile_drills all reject",

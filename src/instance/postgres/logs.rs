@@ -8,7 +8,7 @@
 //! forwarder blocks PostgreSQL no longer than a write to the manager's own output takes.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
@@ -171,13 +171,34 @@ struct LogRecord<'a> {
     text: &'a str,
 }
 
+/// Precedes the role in a record. It is random, because PostgreSQL does not escape the role of a failed
+/// login, with which anyone could otherwise forge a record.
+pub static LOGIN_SEPARATOR: LazyLock<String> =
+    LazyLock::new(|| format!("/{:016x}/", rand::random::<u64>()));
+
+/// Parses an error in the configuration file, which still has PostgreSQL's default prefix.
+fn parse_early_record(line: &str) -> Option<LogRecord<'_>> {
+    let (pid, rest) = line.split_once(" [")?.1.split_once("] ")?;
+    let (severity, text) = rest.split_once(':')?;
+    Some(LogRecord {
+        pid,
+        code: "F0000",
+        backend: "postmaster",
+        login: "",
+        severity,
+        text: text.trim_start(),
+    })
+}
+
 /// Parses a line that starts with `settings::LOG_LINE_PREFIX`.
 fn parse_record(line: &str) -> Option<LogRecord<'_>> {
     let rest = line.strip_prefix("domicile ")?;
     let (pid, rest) = rest.split_once(' ')?;
     let (code, rest) = rest.split_once(' ')?;
     let (backend, rest) = rest.strip_prefix('[')?.split_once("] ")?;
-    let (backend, login) = backend.split_once('/').unwrap_or((backend, ""));
+    let (backend, login) = backend
+        .split_once(&*LOGIN_SEPARATOR)
+        .unwrap_or((backend, ""));
     let (severity, text) = rest.split_once(':')?;
     (pid.bytes().all(|b| b.is_ascii_digit()) && code.len() == 5).then_some(LogRecord {
         pid,
@@ -248,6 +269,7 @@ pub async fn forward_output(output: impl AsyncRead + Unpin, events: Arc<LogEvent
     // Unstructured output before the first log record comes from the dynamic loader and is safe to
     // log. Later it can be a memory context dump, which quotes statements.
     let mut logging_started = false;
+    let mut shows_logins = false;
     let mut session: Option<LoggedSession> = None;
     while let Ok(true) = read_line(&mut reader, &mut line).await {
         let text = String::from_utf8_lossy(&line);
@@ -259,14 +281,24 @@ pub async fn forward_output(output: impl AsyncRead + Unpin, events: Arc<LogEvent
             }
             continue;
         }
-        let record = parse_record(&text);
+        let (record, forwards_statements) = (
+            parse_record(&text),
+            events.forwards_statements.load(Ordering::Relaxed),
+        );
+        logging_started |= record.is_some() || text.contains("starting PostgreSQL");
+        shows_logins = forwards_statements
+            && (shows_logins || record.as_ref().is_some_and(|r| !r.login.is_empty()));
+        let record = if logging_started {
+            record.filter(|r| !(shows_logins && r.login.is_empty()))
+        } else {
+            parse_early_record(&text)
+        };
         session = record
             .as_ref()
-            .filter(|_| events.forwards_statements.load(Ordering::Relaxed))
+            .filter(|_| forwards_statements)
             .and_then(LoggedSession::of);
         match record {
             Some(record) => {
-                logging_started = true;
                 events.observe(&record);
                 forward_continuation = is_system_process(record.backend);
                 if record.backend == "walreceiver" && !receiver_limiter.try_acquire() {

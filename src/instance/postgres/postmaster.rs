@@ -22,7 +22,6 @@ use super::binaries::{self, PostgresBinaries};
 use super::logs::{self, LogEvents};
 use super::procfs;
 use super::reaper::{ChildGuard, ChildRegistry};
-use super::settings;
 use domicile_shared::files;
 
 /// The postmaster's lock file in the data directory.
@@ -89,18 +88,10 @@ impl Postmaster {
         remove_stale_lock_files(data, run_dir);
         log_events.clear_fatal();
         let mut command = binaries::command(&binaries.dir, "postgres");
-        command
-            .arg("-D")
-            .arg(data)
-            .arg("-c")
-            .arg(format!(
-                "config_file={}",
-                run_dir.join("conf/postgresql.conf").display()
-            ))
-            // Set the prefix on the command line too, so that errors in the configuration file
-            // already use it.
-            .arg("-c")
-            .arg(format!("log_line_prefix={}", settings::LOG_LINE_PREFIX));
+        command.arg("-D").arg(data).arg("-c").arg(format!(
+            "config_file={}",
+            run_dir.join("conf/postgresql.conf").display()
+        ));
         let mut child = children.spawn(command)?;
         let guard = children.guard(&child);
         if let (RunMode::Primary, Some(pid)) = (mode, child.id()) {

@@ -111,6 +111,8 @@ pub struct ConfigurationInput<'a> {
     pub standby_slots: Option<&'a BTreeSet<String>>,
     /// The number of days within which large tables are rewritten, if they are.
     pub rewrite_days: Option<u32>,
+    /// Whether this is a primary that imports a database.
+    pub is_importing: bool,
 }
 
 /// Returns the timeout of replication connections, in seconds. It is twice the failure detection
@@ -398,7 +400,17 @@ fn fixed_settings(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)>
         settings.retain(|(name, _)| {
             !(parameters::logs_statements(name) && input.user_parameters.contains_key(*name))
         });
-        settings.push(("log_line_prefix", LOG_LINE_PREFIX.replace("%b", "%b/%u/%d")));
+        settings.push((
+            "log_line_prefix",
+            LOG_LINE_PREFIX.replace("%b", &format!("%b{}%u/%d", *super::logs::LOGIN_SEPARATOR)),
+        ));
+    }
+    if input.is_importing {
+        // On a primary, these affect only subscriptions. A source is silent while it decodes a large transaction.
+        settings.extend([
+            ("wal_receiver_timeout", "5min".to_owned()),
+            ("wal_retrieve_retry_interval", "1s".to_owned()),
+        ]);
     }
     settings.extend(
         input

@@ -25,6 +25,12 @@ pub struct Headroom {
 }
 
 impl Headroom {
+    /// Returns whether there is space to rewrite `bytes`. The old file, the new file and the WAL exist at the same time.
+    #[must_use]
+    pub fn fits(&self, bytes: u64) -> bool {
+        self.free_bytes >= bytes.saturating_mul(3) + self.reserved_bytes()
+    }
+
     /// `others` are the other instances of this PostgreSQL cluster. `streaming` lists those that
     /// stream, with their lag in bytes.
     #[must_use]
@@ -64,9 +70,7 @@ impl Headroom {
         if !job.copies_relation() {
             return None;
         }
-        // The old file, the new file and the WAL exist at the same time.
-        let needed = (job.table.bytes + rewritten_bytes).saturating_mul(3) + self.reserved_bytes();
-        if self.free_bytes < needed {
+        if !self.fits(job.table.bytes + rewritten_bytes) {
             return Some(
                 "the volume does not have enough free space to rewrite the relation; increase the store's spec.storage.size"
                     .to_owned(),

@@ -34,7 +34,8 @@ const ERASURE_COUNT_SQL: &str = "SELECT coalesce(sum(pg_stat_get_function_calls(
     FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname = 'domicile' AND p.proname = 'replayed'";
 
 /// Describes the listed tables and all tables that an erasure reaches from them: partitions,
-/// inheritance children, and tables that foreign key actions delete from or update.
+/// inheritance children, and tables that foreign key actions delete from or update. The size of the
+/// tables in `$4` is estimated, because a rewrite may have locked them.
 const AFFECTED_TABLES_SQL: &str = "WITH RECURSIVE reached(oid, workflow) AS ( \
       SELECT c.oid, w.workflow FROM unnest($1::text[], $2::text[], $3::text[]) AS w(schema, name, workflow) \
       JOIN pg_namespace n ON n.nspname = w.schema::name \
@@ -44,7 +45,8 @@ const AFFECTED_TABLES_SQL: &str = "WITH RECURSIVE reached(oid, workflow) AS ( \
         SELECT i.inhrelid AS oid FROM pg_inherits i WHERE i.inhparent = r.oid \
         UNION ALL SELECT k.conrelid FROM pg_constraint k \
         WHERE k.contype = 'f' AND k.confrelid = r.oid AND k.confdeltype IN ('c', 'n', 'd')) next) \
-    SELECT c.oid, format('%I.%I', n.nspname, c.relname), c.relkind::text, pg_total_relation_size(c.oid), \
+    SELECT c.oid, format('%I.%I', n.nspname, c.relname), c.relkind::text, \
+        CASE WHEN c.oid = ANY ($4) THEN c.relpages * 8192::bigint ELSE pg_total_relation_size(c.oid) END, \
       pg_stat_get_tuples_deleted(c.oid) + pg_stat_get_tuples_updated(c.oid), array_agg(r.workflow), \
       EXISTS (SELECT FROM pg_inherits i WHERE i.inhparent = c.oid), c.relfilenode, \
       EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisunique AND i.indisvalid AND i.indimmediate \
@@ -86,7 +88,10 @@ pub async fn poll_and_clean(
     if !needs_inspection {
         return reset_result.map(|()| long_jobs);
     }
-    let tables = read_affected_tables(client, desired).await?;
+    let tables = read_affected_tables(client, desired, running_oids).await?;
+    if running_oids.is_empty() {
+        tracker.has_rewrite_space = tables.iter().all(|table| headroom.fits(table.bytes));
+    }
     tracker.observe(&tables, erasure_count, xid_horizon, Instant::now());
     // Do this before the jobs below rebuild more statistics.
     clean_statistics(client, socket, tracker, poll_interval).await?;
@@ -100,7 +105,15 @@ pub async fn poll_and_clean(
         if blocker.is_none() && job.stage == CleanupStage::Vacuum && job.deadline.is_none() {
             blocker = find_xmin_holder(client, job.xid_horizon, false).await?;
         }
-        if let Some(blocker) = blocker {
+        if let Some(blocker) = blocker.take_if(|_| job.deadline.is_some()) {
+            // The cooldown lets the plain `VACUUM` run.
+            let progress = CleanupProgress {
+                remaining: Some(job.stage),
+                failure: Some((blocker, false)),
+                ..CleanupProgress::default()
+            };
+            tracker.record_progress(&job, progress, poll_interval, Instant::now());
+        } else if let Some(blocker) = blocker {
             tracker.record_blocker(&job.table, blocker);
         } else if job.runs_inline() {
             if job.is_rewrite() {
@@ -174,6 +187,7 @@ async fn ensure_erasure_counting(client: &Client, desired: &DesiredAccess) -> an
 async fn read_affected_tables(
     client: &Client,
     desired: &DesiredAccess,
+    running_oids: &BTreeSet<u32>,
 ) -> anyhow::Result<Vec<TableInfo>> {
     let mut schemas = Vec::new();
     let mut names = Vec::new();
@@ -191,7 +205,10 @@ async fn read_affected_tables(
         }
     }
     let rows = client
-        .query(AFFECTED_TABLES_SQL, &[&schemas, &names, &workflows])
+        .query(
+            AFFECTED_TABLES_SQL,
+            &[&schemas, &names, &workflows, &Vec::from_iter(running_oids)],
+        )
         .await
         .map_err(|e| redact_error(&e))?;
     rows.iter()

@@ -49,6 +49,8 @@ pub struct DeferredRewrite {
     due_in: Option<Timestamp>,
     /// The last window in which the table was rewritten, or ran out of time. Each window locks it only once.
     locked_in: Option<Timestamp>,
+    /// The window at the last poll. Consecutive windows may have no gap.
+    last_seen: Option<Timestamp>,
 }
 
 impl DeferredRewrite {
@@ -69,7 +71,11 @@ impl DeferredRewrite {
 
     pub fn observe_window(&mut self, window: Option<RewriteWindow>) {
         let window = window.filter(|_| self.relfilenode.is_some());
-        self.due_in = window.and_then(|w| self.due_in.or(w.closes_at.is_none().then_some(w.start)));
+        let last_seen = std::mem::replace(&mut self.last_seen, window.map(|w| w.start));
+        let is_whole = |w: RewriteWindow| {
+            w.closes_at.is_none() || last_seen.is_some_and(|start| start != w.start)
+        };
+        self.due_in = window.and_then(|w| self.due_in.or(is_whole(w).then_some(w.start)));
     }
 
     /// Returns by when the rewrite must end, if it is due.

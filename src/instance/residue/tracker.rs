@@ -18,6 +18,8 @@ use domicile_api::privacy_data_store::MAX_TABLE_REWRITE_BYTES;
 /// After this many consecutive failures to rewrite a table, it only gets a plain `VACUUM`.
 const MAX_REWRITE_ATTEMPTS: u32 = 3;
 
+/// A rewrite that fails after locking its table for longer waits for the next window.
+const MAX_REPEATED_LOCK: Duration = Duration::from_secs(30);
 /// The message for a table that could not be rewritten.
 const VACUUM_ONLY_MESSAGE: &str = "the table is in use, so only a plain VACUUM could run, which does not remove all erased bytes; run VACUUM FULL \
     during a maintenance window";
@@ -184,6 +186,8 @@ pub struct CleanupTracker {
     /// show in the table's counters yet.
     last_activity: Option<Instant>,
     window: Option<RewriteWindow>,
+    /// Whether the volume had the space to rewrite the largest table, at the last inspection.
+    pub has_rewrite_space: bool,
 }
 
 impl CleanupTracker {
@@ -198,11 +202,11 @@ impl CleanupTracker {
         }
     }
 
-    /// Returns the days within which large tables are rewritten, unless a rewrite is overdue.
+    /// Returns the days within which large tables are rewritten, unless a rewrite is overdue or impossible.
     #[must_use]
     pub fn rewrite_days(&self) -> Option<u32> {
         self.window
-            .filter(|_| !self.has_missed_rewrite())
+            .filter(|_| self.has_rewrite_space && !self.has_missed_rewrite())
             .map(|window| window.bound_days)
     }
 
@@ -223,7 +227,7 @@ impl CleanupTracker {
     #[must_use]
     pub fn has_pending_work(&self) -> bool {
         self.statistics.is_pending()
-            || self.has_missed_rewrite()
+            || self.window.is_some() && self.rewrite_days().is_none()
             || self.tables.values().any(|t| t.pending.is_some())
     }
 
@@ -341,7 +345,7 @@ impl CleanupTracker {
                 if let Some(deadline) = tracked
                     .deferred
                     .deadline(self.window, now)
-                    .filter(|_| !awaits_refresh)
+                    .filter(|_| !awaits_refresh && tracked.rewrite_cooldown.has_elapsed(now))
                 {
                     // The plain `VACUUM` has already waited for older transactions. Later erasures stay pending.
                     let job = CleanupJob {
@@ -352,7 +356,7 @@ impl CleanupTracker {
                         failures: 0,
                         deadline: Some(deadline),
                     };
-                    return tracked.rewrite_cooldown.has_elapsed(now).then_some(job);
+                    return Some(job);
                 }
                 let pending = tracked.pending.as_ref()?;
                 let waited = now.saturating_duration_since(pending.detected_at) >= poll_interval;
@@ -394,6 +398,7 @@ impl CleanupTracker {
             && progress.remaining.is_none_or(|s| s > CleanupStage::Vacuum);
         if job.deadline.is_some() {
             if vacuumed
+                || progress.durations.exclusive > MAX_REPEATED_LOCK
                 || progress
                     .failure
                     .as_ref()

@@ -28,6 +28,7 @@ mod cluster_health;
 mod enabled;
 mod erasure_history;
 pub mod health;
+mod import_source;
 pub mod inventory;
 pub mod key_escrow;
 pub mod keys;
@@ -193,7 +194,8 @@ pub async fn enforce_namespace_policy(
 /// Returns whether this controller has any work to do for the store.
 fn needs_reconcile(store: &PrivacyDataStore) -> bool {
     let has_status = store.status.as_ref().is_some_and(|s| s.backup.is_some());
-    let has_spec = store.spec.backup.is_some() || store.spec.restore.is_some();
+    let has_spec =
+        store.spec.backup.is_some() || store.spec.restore.is_some() || store.spec.import.is_some();
     // The other clusters may have backups, and wait for this cluster's settings.
     let is_multi_cluster = store.spec.is_multi_cluster();
     !is_paused(store) && !is_shutting_down(store) && (has_spec || has_status || is_multi_cluster)
@@ -274,6 +276,12 @@ pub async fn reconcile_backups(
         .status
         .as_ref()
         .is_some_and(|s| s.system_identifier.is_some());
+    if let Some(import) = &store.spec.import {
+        Box::pin(import_source::reconcile(controller, &owned, store, import)).await?;
+        if store.spec.backup.is_none() && status_update.backup.is_none() {
+            return Ok(RESYNC_INTERVAL);
+        }
+    }
     if let Some(restore) = &store.spec.restore {
         if !is_initialized {
             reconcile_restore(controller, &owned, store, restore, &mut status_update).await?;

@@ -172,6 +172,7 @@ pub fn assess(input: &AssessmentInput<'_>) -> StatusDraft {
         leader,
         input.primary_update_pending(),
     ));
+    conditions.extend(super::import::condition(store));
     conditions.extend(pool_capacity::condition(store, input.clusters));
     conditions.extend(hardening::condition(store, leader.name));
     conditions.extend([

@@ -25,6 +25,7 @@ pub fn is_child(store: &PrivacyDataStore, kind: &str, name: &str) -> bool {
                 names::witness,
                 names::backup_secret,
                 names::restore_secret,
+                names::import_secret,
                 restore_test_name,
                 proxy_secret::name_for_store,
                 |store| names::tls_secret(&names::pooler(store)),

@@ -186,6 +186,7 @@ pub fn ensure_pvc_and_pod(
                 build::set_disk_env(&mut pod, &disk);
             }
             set_autoscaler_hints(&mut pod, input, pvc_bound);
+            super::import::mount_secret(&mut pod, store);
             super::custom_metadata::add_to_pod(&mut pod["metadata"], store);
             if restore_container::needs_restore(store, instance, leader.name) {
                 restore_container::add_restore_container(&mut pod, store, settings);

@@ -175,7 +175,13 @@ fn plan_if_on_hold(observed: &ObservedState, now: Timestamp) -> Option<Plan> {
         adding_temporary_standby: false,
     };
     if may_finalize(observed) {
-        let steps = deletion_steps(store, &workload.pvcs, &observed.ownership);
+        let Some(mut steps) = super::import::release_source(store, now) else {
+            return Some(Plan {
+                requeue_after: Some(Duration::from_secs(10)),
+                ..Plan::on_hold(Vec::new(), assess::deleting(&availability))
+            });
+        };
+        steps.extend(deletion_steps(store, &workload.pvcs, &observed.ownership));
         return Some(Plan::on_hold(steps, assess::deleting(&availability)));
     }
     if blockers.namespace_terminating {

@@ -36,6 +36,9 @@ pub fn build_status(
     if !declared::has_declarations(store) {
         old.conditions.retain(|c| c.type_ != conditions::DECLARED);
     }
+    if super::import::status(store).is_none() {
+        old.conditions.retain(|c| c.type_ != conditions::IMPORTED);
+    }
     if store.spec.pooler.is_none() {
         old.conditions.retain(|c| c.type_ != conditions::POOLS_FIT);
     }

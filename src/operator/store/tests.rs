@@ -16,6 +16,7 @@ mod ownership;
 mod pending_changes;
 mod pods;
 mod pooler;
+mod production_settings;
 mod randomized;
 mod released;
 mod removed_clusters;

@@ -14,6 +14,8 @@ const SUPERUSER: &str = "postgres";
 pub const CLEANUP_ROLE: &str = "domicile-cleanup";
 /// The role of [`Login::Replay`].
 pub const REPLAY_ROLE: &str = "domicile-replay";
+/// The role of [`Login::Import`].
+pub const IMPORT_ROLE: &str = "domicile-import";
 
 /// Settings that every role may change. Domicile's own commits do not wait for standbys.
 const SESSION_OPTIONS: &str =
@@ -43,10 +45,12 @@ pub enum Login {
     Cleanup,
     /// Exists only during one job, with the privileges that the job needs on users' tables.
     Replay,
+    /// Exists only during an import, as a member of the imported roles.
+    Import,
 }
 
 impl Login {
-    pub const ALL: [Self; 3] = [Self::Superuser, Self::Cleanup, Self::Replay];
+    pub const ALL: [Self; 4] = [Self::Superuser, Self::Cleanup, Self::Replay, Self::Import];
 
     #[must_use]
     pub const fn role(self) -> &'static str {
@@ -54,6 +58,7 @@ impl Login {
             Self::Superuser => SUPERUSER,
             Self::Cleanup => CLEANUP_ROLE,
             Self::Replay => REPLAY_ROLE,
+            Self::Import => IMPORT_ROLE,
         }
     }
 

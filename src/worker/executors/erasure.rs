@@ -24,14 +24,15 @@ use crate::results::{StepReport, build_step_report, claimed_at, report_results};
 use crate::rule_check::{CheckerSignals, RuleChecker, should_reschedule, wait_for_first_check};
 use crate::scan_gate::ScanGate;
 use crate::slow_erasures::{
-    ConnectorFactory, SLOW_AFTER_TIMEOUTS, TimeoutCounts, abandon_on_new_hold, extended_limits,
+    ConnectorFactory, PAUSE_AFTER, SLOW_AFTER_TIMEOUTS, TimeoutCounts, abandon_on_new_hold,
+    extended_limits,
 };
 use crate::step_loop::{self, Executor, LoopContext, LoopState};
 use crate::step_outcome::{ErasureResult, StepContext, decide_outcome, estimate_database_time};
 use crate::throttle::ExecutedBatch;
 use domicile_connectors::guards::ErasureGuards;
 use domicile_connectors::row_keys::is_key_name;
-use domicile_connectors::{Connector, FailureReason, TargetError};
+use domicile_connectors::{Connector, ConnectorLimits, FailureReason, TargetError};
 use domicile_ledger::{AttemptResult, ClaimedBatch, ClaimedStep, FinishedStep};
 use domicile_requests::evidence::Evidence;
 use domicile_requests::model::{Identifiers, PrivacyRequestKind};
@@ -179,7 +180,10 @@ impl Executor for ErasureExecutor {
                 }
                 Err(failure) => {
                     self.context.metrics().record_step_failure(failure.reason);
-                    let result = ErasureResult::Failed(failure);
+                    let result = match failure.reason {
+                        FailureReason::Timeout => ErasureResult::TargetFailed(failure),
+                        _ => ErasureResult::Failed(failure),
+                    };
                     let report = self.finish_step(
                         state,
                         claim_sent_at,
@@ -297,7 +301,20 @@ impl ErasureExecutor {
             claim_sent_at,
         ))
         .await;
+        let elapsed = BootInstant::now().duration_since(claim_sent_at);
+        let is_erased = results.iter().all(|r| {
+            matches!(
+                r.finished.result,
+                AttemptResult::Done(..) | AttemptResult::Settle { .. }
+            )
+        });
         report_results(&context.ledger, results, claim_sent_at, context.metrics()).await;
+        if is_erased && elapsed < ConnectorLimits::default().response / 2 {
+            // The target was slow, and not this data subject.
+            self.target_state.timeouts.demote_all();
+        } else if !is_erased && elapsed > PAUSE_AFTER {
+            let _ = tokio::time::timeout(elapsed, context.stop.cancelled()).await;
+        }
         let gate = &self.target_state.gate;
         if gate.needs_scan() {
             self.signals.rescan(&gate.scanned, &context.stop).await;
@@ -388,12 +405,13 @@ impl ErasureExecutor {
         );
         let holds = Box::pin(abandon_on_new_hold(
             &self.context,
+            &self.workflow,
             &self.target_state.holds.subjects,
             lease,
         ));
         let outcome = tokio::select! {
-                    outcome = erasure => outcome,
-                    never = holds, if self.slow_connectors.is_none() => match never {},
+            outcome = erasure => outcome,
+            never = holds, if self.slow_connectors.is_none() => match never {},
         };
         let row_keys = Vec::from_iter(steps.iter().map(|step| {
             let mut keys = connector.row_keys(&step.identifiers);

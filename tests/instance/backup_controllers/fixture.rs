@@ -122,7 +122,7 @@ impl FakeApiServer {
                 (200, object.clone())
             }
             // Ignores the label selector.
-            "GET" if path.ends_with("/secrets") => {
+            "GET" if path.ends_with("/secrets") || path.ends_with("/pods") => {
                 let items = objects.iter().filter(|(key, _)| key.starts_with(path));
                 (
                     200,
@@ -188,6 +188,11 @@ pub struct OperatorFixture {
 impl OperatorFixture {
     pub async fn new() -> Self {
         let minio = Minio::start(&Subnet::new(), 1).await;
+        Self::with_endpoint(&minio.endpoint.clone(), minio)
+    }
+
+    /// The operator reaches `minio` at `endpoint`.
+    pub fn with_endpoint(endpoint: &str, minio: Minio) -> Self {
         let (server, recovery_key) = (FakeApiServer::default(), KeyPair::new());
         let key = |key: &str| json!({ "secretKeyRef": { "name": "s3", "key": key } });
         let encode = |text: &str| {
@@ -208,7 +213,7 @@ impl OperatorFixture {
                 json!({
                     "apiVersion": "domicile.dev/v1alpha1", "kind": "BackupLocation",
                     "metadata": { "name": "west", "namespace": "n", "uid": "l", "generation": 1 },
-                    "spec": { "region": "west", "type": "S3", "s3": { "bucket": BUCKET, "prefix": "p", "endpoint": minio.endpoint,
+                    "spec": { "region": "west", "type": "S3", "s3": { "bucket": BUCKET, "prefix": "p", "endpoint": endpoint,
                               "signingRegion": "us-west-2", "accessKeyIdFrom": key("id"), "secretAccessKeyFrom": key("secret") } },
                 }),
             ),
@@ -225,7 +230,8 @@ impl OperatorFixture {
         ] {
             server.update(&path, |stored| *stored = object);
         }
-        let region = json!({ "nodes": { "labels": { "a": "b" } }, "buckets": { "endpoints": [minio.endpoint] } });
+        let region =
+            json!({ "nodes": { "labels": { "a": "b" } }, "buckets": { "endpoints": [endpoint] } });
         let region_without_buckets = json!({ "nodes": { "labels": { "a": "c" } } });
         let policy = |name, region: &str| {
             let spec = json!({ "basis": "Policy", "permits": [{ "data": "Backup", "regions": [region] }] });

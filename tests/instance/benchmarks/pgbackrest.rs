@@ -1,14 +1,14 @@
-//! Baseline for the archiving benchmark: a separate PostgreSQL with pgBackRest set up as its manual
+//! Baseline for the backup benchmarks: a separate PostgreSQL with pgBackRest set up as its manual
 //! describes (asynchronous, compressed, encrypted), using the same bucket.
 
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use tokio::process::Command;
 
 use super::{BULK_LOAD_SQL, megabytes_per_second};
-use crate::fixture::{postgres_bin_dir, psql, wait_until};
+use crate::fixture::{Node, postgres_bin_dir, psql, wait_until};
 use crate::minio::{ACCESS_KEY_ID, BUCKET, Minio, PORT, SECRET_ACCESS_KEY};
 use crate::servers::temp_dir;
 
@@ -28,7 +28,7 @@ impl Drop for PgBackRest {
     }
 }
 
-async fn run_checked(command: &mut Command) {
+pub async fn run_checked(command: &mut Command) {
     let output = command.output().await.unwrap();
     let combined = [output.stdout, output.stderr].concat();
     assert!(
@@ -47,7 +47,7 @@ impl PgBackRest {
         self.dir.path().join("pgbackrest.conf")
     }
 
-    pub async fn start(minio: &Minio) -> Self {
+    fn configure(minio: &Minio) -> Self {
         let this = Self { dir: temp_dir() };
         let dir = this.dir.path().display();
         // TLS verification is off because pgBackRest cannot verify a certificate for an IP address.
@@ -64,6 +64,43 @@ impl PgBackRest {
         for part in ["spool", "log", "lock"] {
             std::fs::create_dir(this.dir.path().join(part)).unwrap();
         }
+        this
+    }
+
+    /// Backs up a store's data directory with two processes, and restores its files. No WAL is archived or replayed.
+    pub async fn time_backup_and_restore(minio: &Minio, node: &Node) -> [Duration; 2] {
+        let this = Self::configure(minio);
+        let store = [
+            format!("--pg1-path={}/data", node.config.volume.display()),
+            format!("--pg1-socket-path={}", node.config.run_dir.display()),
+            format!("--pg1-port={}", node.config.port),
+        ];
+        let run = async |command: &str, server: &[String]| {
+            nix::unistd::sync();
+            let started_at = Instant::now();
+            run_checked(
+                Command::new("pgbackrest")
+                    .args(this.arguments())
+                    .args(server)
+                    .args(command.split(' ')),
+            )
+            .await;
+            started_at.elapsed()
+        };
+        run("stanza-create", &store).await;
+        [
+            run(
+                "backup --type=full --process-max=2 --start-fast --no-archive-check --repo1-bundle",
+                &store,
+            )
+            .await,
+            run("restore --process-max=2", &[]).await,
+        ]
+    }
+
+    pub async fn start(minio: &Minio) -> Self {
+        let this = Self::configure(minio);
+        let dir = this.dir.path().display();
         let mut initdb = Command::new(postgres_bin_dir().join("initdb"));
         run_checked(
             initdb

@@ -3,8 +3,9 @@
 
 use super::events::Event::{
     AddDatabase, AddPhoneRule, AddTable, ChangeAddress, CoverTables, DisableBackups, EnableBackups,
-    Failover, GuestDeletion, Hold, MarkRecoveryTarget, Message, MistypedHold, OptIn, Release,
-    RenameIdentifier, RenameTarget, Request, Restore, RestoreAgain, Review, SignUp, TakeAddressOf,
+    Failover, GuestDeletion, Hold, Import, MarkRecoveryTarget, Message, MistypedHold, OptIn,
+    Release, RenameIdentifier, RenameTarget, Request, Restore, RestoreAgain, Review, SignUp,
+    TakeAddressOf,
 };
 use super::events::{Approval, Event, Given, Kind, Link, Subject};
 
@@ -33,6 +34,11 @@ macro_rules! cases {
 }
 
 cases! {
+    import_keeps_erasures_holds_and_opt_outs: [
+        erase(1, Given::Address), Hold(2), erase(2, Given::AddressAndId), opt_out(3, Given::Id), Failover, SignUp(4), Import, SignUp(5),
+    ] => "3-sale 4 5";
+    import_spares_the_new_owner_of_an_erased_address: [erase(1, Given::Address), TakeAddressOf(2, 1), Import] => "2 3";
+    restore_after_an_import_brings_nobody_back: [erase(1, Given::Address), Import, MarkRecoveryTarget, erase(2, Given::Address), Restore] => "3";
     mistyped_id_reaches_nobody_else: [
         Request(Kind::Access, 1, Given::AddressAndIdOf(2), Approval::NotNeeded), Review, erase(1, Given::AddressAndIdOf(2)),
     ] => "2 3";

@@ -20,11 +20,13 @@ use tokio::process::{Child, Command};
 use super::application::BILLING_DATABASE;
 use crate::backup::wait_for_archive;
 use crate::fixture::{Fixture, Node, PASSWORD, PORT, domicile_binary, psql, wait_until};
+use crate::import::source::Source;
 use crate::restore::BackupFixture;
 use crate::workflow_access::{WORKFLOW, conninfo, consumers_access, request_access, table_access};
 
 /// The number of the loopback address on which the gateway and the worker listen.
 const PODS_HOST: u8 = 21;
+pub const SOURCE_TARGET: &str = "legacy";
 
 pub struct Store {
     /// The gateway and the worker. Fields are dropped in order, so the directory goes last.
@@ -35,7 +37,11 @@ pub struct Store {
     pub backups: BackupFixture,
     /// Unset while backups are disabled.
     lineage: Option<BackupBucket>,
-    fixture: Fixture,
+    pub fixture: Fixture,
+    /// The server that the application uses until an import opens the store.
+    pub source: Option<Source>,
+    /// The URL of the workflow's target for that server, and whether accounts are looked up there.
+    pub source_target: Option<(String, bool)>,
 }
 
 impl Store {
@@ -59,6 +65,8 @@ impl Store {
             nodes,
             backups,
             lineage: None,
+            source: None,
+            source_target: None,
             fixture,
         };
         store.enable_backups().await;
@@ -78,7 +86,10 @@ impl Store {
     }
 
     fn conninfo(&self, database: &str) -> String {
-        self.primary().app_conninfo(&format!("dbname={database}"))
+        self.source.as_ref().map_or_else(
+            || self.primary().app_conninfo(&format!("dbname={database}")),
+            |source| source.uri("app"),
+        )
     }
 
     /// Runs SQL as the application.
@@ -88,6 +99,9 @@ impl Store {
 
     /// Runs a query without starting `psql`, because the checks after each event add up.
     pub async fn read(&self, database: &str, sql: &str) -> String {
+        if self.source.is_some() {
+            return self.sql(database, sql).await;
+        }
         self.primary().sql_in(database, sql).await.expect(sql)
     }
 
@@ -210,6 +224,17 @@ impl Store {
         for (key, value) in settings.as_object().unwrap() {
             workflow[key] = value.clone();
         }
+        if let Some((url, resolves)) = &self.source_target {
+            let mut target = workflow["targets"][0].clone();
+            target["system"]["store"].take();
+            target["name"] = json!(SOURCE_TARGET);
+            if *resolves {
+                workflow["resolve"]["target"] = json!(SOURCE_TARGET);
+            }
+            workflow["targets"].as_array_mut().unwrap().push(target);
+            replace_file(&self.path("targets/legacy/url"), url);
+            replace_file(&self.path("targets/legacy/ca.crt"), &self.fixture.ca.pem);
+        }
         let workflow: Workflow = serde_json::from_value(workflow).unwrap();
         self.grant_access(&workflow).await;
         replace_file(&self.path("workflow.json"), &workflow.to_json().unwrap());
@@ -257,7 +282,10 @@ impl Store {
             .map(|t| format!("SELECT FROM {} LIMIT 0;", t.table));
         let reads = Vec::from_iter(reads).concat();
         let mut access = consumers_access(tables);
-        let has_billing = workflow.targets.len() > 1;
+        let has_billing = workflow
+            .targets
+            .iter()
+            .any(|target| target.name == BILLING_DATABASE);
         access[0]
             .databases
             .extend(has_billing.then(|| DatabaseAccess {
@@ -268,7 +296,7 @@ impl Store {
         let worker = role(WORKFLOW, Role::Worker);
         let worker = conninfo(&self.fixture, self.primary(), "app", &worker, Some(&worker));
         wait_until("the worker has its privileges", async || {
-            psql(&worker, &reads).await.is_ok()
+            self.source.is_some() || psql(&worker, &reads).await.is_ok()
         })
         .await;
     }

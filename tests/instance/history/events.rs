@@ -80,6 +80,8 @@ pub enum Event {
     Restore,
     /// Repeats the last restore from the same source.
     RestoreAgain,
+    /// The cutover of an online import. Until then, the application uses the source.
+    Import,
 }
 
 impl Event {
@@ -165,6 +167,9 @@ pub fn generate(seed: u64) -> (Vec<Event>, Vec<Event>) {
         }
         history.insert(rng.random_range(22..36), Event::Restore);
         history.insert(rng.random_range(6..20), Event::MarkRecoveryTarget);
+    }
+    if seed.is_multiple_of(4) {
+        history.insert(rng.random_range(6..20), Event::Import);
     }
     (
         history,

@@ -16,13 +16,16 @@ use super::application::{
     ACCOUNTS_SQL, Account, BILLING_DATABASE, BILLING_SCHEMA_SQL, CUSTOMERS_SQL, Data, Manifest,
     SCHEMA_SQL, change_address_sql, first_address,
 };
+use super::deployment::SOURCE_TARGET;
 use super::deployment::Store;
 use super::events::{Approval, EVENTS, Event, Given, Kind, Subject};
 use super::oracle::{Oracle, Request, Violation, ViolationKind, check_export};
 use crate::fixture::{poll_until, wait_until};
+use crate::import::source::Source;
 use crate::minio::Minio;
 use crate::restore::{BackupFixture, current_time_target};
 use crate::subnet::Subnet;
+use domicile::api::privacy_data_store::{ImportPhase, ImportStage};
 
 /// Longer than the minute after which a worker checks its rules and its held requests again.
 const STUCK_AFTER: Duration = Duration::from_secs(90);
@@ -90,7 +93,7 @@ pub async fn run(history: &[Event], spare: &[Event]) -> Result<Summary, Failure>
     } else {
         1
     };
-    let mut runner = Box::pin(Runner::start(instances)).await;
+    let mut runner = Box::pin(Runner::start(instances, history.contains(&Event::Import))).await;
     let holds = history.iter().filter_map(|event| match event {
         Event::Hold(subject) | Event::MistypedHold(subject, _) => Some(Event::Release(*subject)),
         _ => None,
@@ -153,12 +156,31 @@ fn stuck(request: &Request) -> Result<(), Violation> {
 }
 
 impl Runner {
-    async fn start(instances: u32) -> Self {
+    async fn start(instances: u32, imports: bool) -> Self {
         let fixture = Store::new_fixture(instances);
         let minio = Minio::start(&Subnet::new(), 1).await;
         let backups = BackupFixture::of_store(&minio, "n/store-0");
+        let mut source = None;
+        if imports {
+            source
+                .insert(Source::start(&fixture, "").await)
+                .import_into(&fixture, json!({}));
+        }
         let mut store = Store::start(fixture, instances, backups).await;
+        store.source_target = source.as_ref().map(|source| (source.uri("eraser"), true));
+        store.source = source;
         store.sql("app", SCHEMA_SQL).await;
+        if imports {
+            let identities = ["purchase", "message", "newsletter", "invoice"]
+                .map(|table| format!("ALTER TABLE {table} REPLICA IDENTITY FULL;"));
+            store
+                .sql(
+                    "app",
+                    &(identities.concat() + "GRANT ALL ON ALL TABLES IN SCHEMA public TO eraser"),
+                )
+                .await;
+            store.fixture.import_until(ImportStage::Synchronized);
+        }
         let (data, manifest) = (Data::default(), Manifest::new());
         let workflow = manifest.to_workflow(&data, &store.address_of("app"));
         Self {
@@ -297,6 +319,24 @@ impl Runner {
     /// Like [`Self::apply`], for the events that concern no particular data subject.
     async fn administer(&mut self, event: Event) -> Result<bool, Violation> {
         match event {
+            Event::Import => {
+                self.store.source_target.as_mut().unwrap().1 = false;
+                self.apply_workflow().await;
+                self.store.fixture.import_until(ImportStage::CutOver);
+                self.store
+                    .fixture
+                    .wait_for_phase(ImportPhase::Completed)
+                    .await;
+                let _source = self.store.source.take();
+                Box::pin(self.check()).await?;
+                self.store.source_target = None;
+                self.apply_workflow().await;
+                let path = format!("/v1/targets/{SOURCE_TARGET}/retire");
+                while self.post(&path, &json!({"reason": "switched-off"})).await["complete"] != true
+                {
+                }
+            }
+            _ if self.store.source.is_some() && event != Event::Failover => return Ok(false),
             Event::AddTable(link) => {
                 let sql = self.data.add_table_sql(link, &self.accounts, self.now);
                 self.store.sql("app", &sql).await;
@@ -522,7 +562,16 @@ impl Runner {
         let view = &request.view;
         let mut steps = view["steps"].as_array().into_iter().flatten();
         let is_blocked = !view["heldUp"].is_null() || steps.any(|step| !step["heldUp"].is_null());
-        waits_for_staff(request)
+        let mut others = view["steps"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|step| step["target"] != self.manifest.target);
+        let awaits_cutover = self.store.source.is_some()
+            && others.clone().any(|step| step["operation"] != "resolve")
+            && others.all(|step| !step["outcome"].is_null() || step["lastFailure"] == "legal-hold");
+        awaits_cutover
+            || waits_for_staff(request)
             || view["waitingFor"] == "hold" && self.may_be_held(request.subject)
             || is_blocked && self.has_uncovered_tables()
     }

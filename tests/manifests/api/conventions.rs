@@ -232,10 +232,16 @@ const EXTERNAL_ENUMS: [(&str, &str); 4] = [
 
 /// Fields that may be named `phase` although the conventions prefer conditions, each with the
 /// reason.
-const ALLOWED_PHASES: [(&str, &str); 1] = [(
-    "FailoverDrill.status.phase",
-    "steps of one run, always in the same order; how it ended is a condition",
-)];
+const ALLOWED_PHASES: [(&str, &str); 2] = [
+    (
+        "PrivacyDataStore.status.instances[].import.phase",
+        "the primary's report, from which the operator derives the Imported condition",
+    ),
+    (
+        "FailoverDrill.status.phase",
+        "steps of one run, always in the same order; how it ended is a condition",
+    ),
+];
 
 /// Mutually exclusive fields that have no discriminator, each with the reason.
 const UNDISCRIMINATED_UNIONS: [(&str, &str); 2] = [

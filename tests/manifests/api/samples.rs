@@ -7,6 +7,7 @@ mod authentication;
 mod clusters;
 mod declared;
 mod drills;
+mod import;
 mod quantities;
 mod restores;
 mod schedules;

@@ -76,7 +76,7 @@ impl PostgresFixture {
             "shared_buffers = '64MB'\nmax_wal_size = '1GB'\nlog_min_messages = warning\n"
                 .to_owned();
         // Tests kill processes but not the kernel, so no write is lost without fsync.
-        if !crate::benchmarks::is_benchmark_run() {
+        if !domicile_test_support::bench_run::is_benchmark_run() {
             conf.push_str("fsync = off\n");
         }
         for (name, value) in settings {

@@ -291,7 +291,7 @@ async fn wait_for_restore_message(scope: &TestNamespace, text: &'static str) -> 
     Ok(())
 }
 
-/// The data and the ledger move to a new store, as in a major upgrade by dump and restore.
+/// The data and the ledger move to a new store.
 #[tokio::test]
 #[ignore = "make soak: starts three stores"]
 async fn new_ledger_and_restore_of_the_old_store_wait_for_confirmation() -> Result<()> {

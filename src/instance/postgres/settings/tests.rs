@@ -42,6 +42,7 @@ fn default_input<'a>(
 ) -> ConfigurationInput<'a> {
     ConfigurationInput {
         rewrite_days: None,
+        is_importing: false,
         stat_statements_enabled: false,
         backups: None,
         standby_slots: None,
@@ -242,7 +243,7 @@ fn parameters_rejected_by_crd_schema_are_reserved() {
     let crd = serde_json::to_string(&PrivacyDataStore::crd()).unwrap();
     let list = crd
         .split("k in [")
-        .nth(1)
+        .find(|list| list.starts_with("'allow_"))
         .and_then(|s| s.split(']').next())
         .unwrap();
     let names: Vec<_> = list

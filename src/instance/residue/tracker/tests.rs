@@ -183,11 +183,11 @@ fn caps_cooldown_regardless_of_job_duration() {
     let changed_again = [table(1, 2)];
     tracker.observe(&changed_again, 2, 300, start);
     assert_eq!(
-        due_oids(&tracker, &changed_again, start + POLL_INTERVAL * 239),
+        due_oids(&tracker, &changed_again, start + POLL_INTERVAL * 1439),
         [0; 0]
     );
     assert_eq!(
-        due_oids(&tracker, &changed_again, start + POLL_INTERVAL * 240),
+        due_oids(&tracker, &changed_again, start + POLL_INTERVAL * 1440),
         [1]
     );
 }
@@ -318,4 +318,45 @@ fn refreshes_view_again_after_concurrent_erasure() {
         );
         assert_eq!(tracker.overdue_messages(|_| false).len(), attempt - 1);
     }
+}
+
+#[test]
+fn blocked_rewrite_lets_the_vacuum_run_and_withdraws_the_bound() {
+    let (now, mut tracker) = (Instant::now(), CleanupTracker::default());
+    let large = |changed_rows| {
+        [TableInfo {
+            bytes: MAX_TABLE_REWRITE_BYTES + 1,
+            ..table(1, changed_rows)
+        }]
+    };
+    let open_window = |tracker: &mut CleanupTracker, day: i64| {
+        let start = jiff::Timestamp::from_second(day * 86_400).unwrap();
+        tracker.set_window(
+            Some(RewriteWindow {
+                start,
+                closes_at: Some(now + POLL_INTERVAL * 1440),
+                bound_days: 4,
+            }),
+            now,
+        );
+        tracker.rewrite_days()
+    };
+    tracker.observe(&large(0), 1, 100, now);
+    complete_job(&mut tracker, &large(0), 1, Duration::ZERO, 1, now);
+    assert_eq!(open_window(&mut tracker, 0), None);
+    tracker.has_rewrite_space = true;
+    tracker.observe(&large(1), 2, 200, now);
+    let rewrite = pending_job(&tracker, &large(1), 1, now);
+    assert!(rewrite.is_rewrite());
+    let blocked = CleanupProgress {
+        remaining: Some(rewrite.stage),
+        failure: Some(("lag".to_owned(), false)),
+        ..CleanupProgress::default()
+    };
+    tracker.record_progress(&rewrite, blocked, POLL_INTERVAL, now + POLL_INTERVAL * 999);
+    assert!(!pending_job(&tracker, &large(1), 1, now).is_rewrite());
+    assert_eq!(
+        [1, 2].map(|day| open_window(&mut tracker, day)),
+        [Some(4), None]
+    );
 }

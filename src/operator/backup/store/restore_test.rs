@@ -35,10 +35,10 @@ use crate::common::metadata::owner_reference;
 use crate::common::owned_objects::OwnedObjects;
 use crate::common::service_accounts;
 use crate::common::settings::Settings;
-use crate::store::build;
 use crate::store::child_names::restore_test_name;
 use crate::store::node_affinity::NodeRequirements;
 use crate::store::restore_container::{self, RESTORE_CONTAINER};
+use crate::store::{build, import};
 
 /// A restore test fails if its pod has not started after this time. The restore detects its own stall.
 const START_TIMEOUT: jiff::SignedDuration = jiff::SignedDuration::from_hours(24);
@@ -209,6 +209,9 @@ fn due_recovery_target(
     status: &BackupStatus,
     now: Timestamp,
 ) -> Option<Timestamp> {
+    if import::status(store).is_some_and(|status| !import::is_open(&status)) {
+        return None;
+    }
     let from = inputs.inventory.earliest?;
     let until = inputs.inventory.wal_end.as_ref()?.uploaded_at;
     let last = status
@@ -518,13 +521,17 @@ mod tests {
         let no_eviction = json!({ "cluster-autoscaler.kubernetes.io/safe-to-evict": "false", "karpenter.sh/do-not-disrupt": "true" });
         assert_eq!(pod["metadata"]["annotations"], no_eviction);
         let container = &pod["spec"]["containers"][0];
-        assert!(container["readinessProbe"].is_null() && container["env"].is_null());
+        assert!(container["readinessProbe"].is_null());
         let names = |list: &Value| -> std::collections::BTreeSet<String> {
             let entries = list.as_array().unwrap().iter();
             entries
                 .map(|entry| entry["name"].as_str().unwrap().to_owned())
                 .collect()
         };
+        assert_eq!(
+            Vec::from_iter(names(&container["env"])),
+            [names::env::ADDRESS]
+        );
         let volumes = &pod["spec"]["volumes"];
         assert_eq!(names(volumes), names(&container["volumeMounts"]));
         assert!(!names(volumes).contains("tls"));

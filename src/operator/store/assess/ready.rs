@@ -10,6 +10,7 @@ use crate::common::progress::Progress;
 use crate::store::annotations::is_fenced;
 use crate::store::declared;
 use crate::store::external;
+use crate::store::import;
 use crate::store::instances::Instance;
 use crate::store::lifecycle::{is_creation_permitted, is_primary_volume_lost};
 use crate::store::observed_state::NodeTopology;
@@ -23,7 +24,7 @@ use crate::store::remote_clusters;
 use crate::store::shared_secret;
 use crate::store::storage;
 use domicile_api::conditions::{ConditionDraft, reasons};
-use domicile_api::privacy_data_store::{Durability, InstanceRole};
+use domicile_api::privacy_data_store::{Durability, ImportPhase, InstanceRole};
 use domicile_api::{PrivacyDataStore, labels};
 use domicile_coordination::drill;
 use domicile_rules::placement::Placement;
@@ -83,8 +84,8 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
     issues.extend(input.refused_image.map(|refused| {
         let text = format!(
             "spec.postgres.image {} contains PostgreSQL {}, but the store's data was created by a different major version, so the \
-             instances keep running {}. Revert spec.postgres.image. To change the major version, create a second store, then dump and \
-             restore the data",
+             instances keep running {}. Revert spec.postgres.image. To change the major version, create a second store, and import \
+             the data",
             refused.image, refused.version, refused.instead
         );
         StoreIssue::new(Severity::InvalidSpec, reasons::INVALID, text)
@@ -146,6 +147,19 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
     );
     issues.extend(ready.into_iter().filter_map(|i| rollout_issue(input, i)));
     issues.extend(declared_objects_issue(input));
+    let unfinished = import::status(input.store)
+        .filter(|status| !import::is_open(status) || status.phase == ImportPhase::Mismatch);
+    issues.extend(unfinished.map(|status| StoreIssue {
+        needs_user_action: !status.blockers.is_empty() || status.phase == ImportPhase::Mismatch,
+        ..StoreIssue::new(
+            Severity::Updating,
+            reasons::IMPORTING,
+            format!(
+                "the import is in the phase {}: see the Imported condition",
+                status.phase.reason()
+            ),
+        )
+    }));
     issues.extend(
         pool_capacity::lockout_message(input.store).map(|text| StoreIssue {
             needs_user_action: true,

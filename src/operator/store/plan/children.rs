@@ -45,6 +45,16 @@ pub(super) fn ensure_children(input: &ChildrenInput<'_>, now: Timestamp, steps: 
     ensure_objects(input, now, steps);
     ensure_secrets_and_poolers(input, now, steps);
     steps.extend(plan_proxy_secret(input));
+    if input.store.spec.import.is_none() {
+        let name = names::import_secret(&input.store.name_any());
+        steps.extend(
+            input
+                .secrets
+                .uids
+                .get(&name)
+                .map(|uid| Step::delete_secret(&name, uid)),
+        );
+    }
 }
 
 fn plan_proxy_secret(input: &ChildrenInput<'_>) -> Option<Step> {

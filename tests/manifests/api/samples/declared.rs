@@ -16,7 +16,7 @@ fn rejects_invalid_databases_and_extensions() {
         ("app", "same name as the application database"),
         ("postgres", "reserved by PostgreSQL or Domicile"),
         ("domicile_x", "reserved by PostgreSQL or Domicile"),
-        ("rights-consumers", "use my_app instead of my-app"),
+        ("rights-consumers", "rights-"),
     ] {
         let databases = json!([{ "name": name }]);
         assert_rejected(PRIVACY_DATA_STORE, "/spec/databases", &databases, expected);
@@ -69,8 +69,11 @@ fn rejects_privileged_memberships_and_reserved_role_names() {
         ("pg_x", "reserved by PostgreSQL or Domicile"),
         ("domicile_declared", "reserved by PostgreSQL or Domicile"),
         ("app", "same name as the application role"),
-        ("rights-consumers-worker", "use my_app instead of my-app"),
-        ("ends_", "must not end with '_'"),
+        (
+            "rights-consumers-worker",
+            "reserved by PostgreSQL or Domicile",
+        ),
+        ("ends_", "must end with a letter or digit"),
     ] {
         assert_rejected(
             PRIVACY_DATA_STORE,
@@ -83,8 +86,8 @@ fn rejects_privileged_memberships_and_reserved_role_names() {
 
 #[test]
 fn invalid_name_error_lists_permitted_characters() {
-    let message = "must contain only lowercase letters, digits and '_'";
-    for name in ["my-app", "MyApp", "1app", "app\n"] {
+    let message = "must contain only lowercase letters, digits, '_' and '-'";
+    for name in ["my.app", "MyApp", "1app", "app\n"] {
         for (path, value) in [
             ("/spec/databases", json!([{ "name": name }])),
             ("/spec/roles", json!([{ "name": name }])),
