@@ -208,7 +208,7 @@ fn manager_mib() -> f64 {
         .into_iter()
         .filter_map(|pid| std::fs::read_to_string(format!("/proc/{pid}/status")).ok());
     let own = statuses.filter(|status| {
-        status.starts_with("Name:\tdomicile") || status.starts_with("Name:\tinstance")
+        !status.starts_with("Name:\tpostgres") && !status.starts_with("Name:\tminio")
     });
     own.filter_map(|status| {
         status
