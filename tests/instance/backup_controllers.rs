@@ -566,6 +566,9 @@ async fn ready_status_does_not_authorize_an_edited_location() {
 #[tokio::test]
 async fn import_is_cleared_only_if_erasures_reach_both_sides() {
     let fixture = OperatorFixture::new().await;
+    fixture.server.update("/api/v1/namespaces/n/pods", |pods| {
+        *pods = json!({"metadata": {}, "items": []});
+    });
     let from = |key: &str| json!({"secretKeyRef": {"name": "old", "key": key}});
     let uri = |role: &str| {
         k8s_openapi::ByteString(format!("postgresql://{role}:secret@old.invalid/shop").into())

@@ -122,7 +122,7 @@ impl FakeApiServer {
                 (200, object.clone())
             }
             // Ignores the label selector.
-            "GET" if path.ends_with("/secrets") || path.ends_with("/pods") => {
+            "GET" if path.ends_with("/secrets") => {
                 let items = objects.iter().filter(|(key, _)| key.starts_with(path));
                 (
                     200,
