@@ -23,7 +23,7 @@ pub mod control;
 mod durable_lsn;
 mod erasure_journal;
 mod lineage;
-mod memory;
+pub(crate) mod memory;
 pub(crate) mod restore_hints;
 mod slot;
 mod standby;

@@ -14,7 +14,7 @@ use domicile::operator::backup::location::LocationController;
 use crate::backup::{WAL_SEGMENT_BYTES, wait_for_archive};
 use crate::backup_controllers::fixture::{OperatorFixture, SECRETS_PATH};
 use crate::bucket_access::BucketAccess;
-use crate::fixture::{Fixture, wait_until};
+use crate::fixture::{Fixture, Node, pids_with_children, wait_until};
 use crate::minio::Minio;
 use crate::restore::fixture::BackupFixture;
 use crate::subnet::Subnet;
@@ -134,6 +134,20 @@ async fn listings_skip_the_wal_that_they_do_not_need() {
     assert_eq!(requests.load(Relaxed), 5);
 }
 
+/// Returns the path of the archiver's status file in /proc.
+fn archiver_status(node: &Node) -> String {
+    let arguments = format!("archive\0--run-dir\0{}\0", node.config.run_dir.display());
+    let is_archiver = |pid: &i32| {
+        std::fs::read_to_string(format!("/proc/{pid}/cmdline"))
+            .is_ok_and(|line| line.contains(&arguments))
+    };
+    let pids = pids_with_children(std::process::id().try_into().unwrap());
+    format!(
+        "/proc/{}/status",
+        pids.into_iter().find(is_archiver).unwrap()
+    )
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make soak: waits through two outages"]
 async fn backup_and_restore_outlast_resets_and_an_outage() {
@@ -152,6 +166,21 @@ async fn backup_and_restore_outlast_resets_and_an_outage() {
     .await
     .unwrap();
     wait_for_archive(&node, &backups.wait_for_lineage().await).await;
+    // Memory that earlier backups left behind once crashed the archiver during an outage.
+    let archiver = archiver_status(&node);
+    let reserved_kib = || {
+        let status = std::fs::read_to_string(&archiver).unwrap();
+        status
+            .split_once("VmData:")
+            .unwrap()
+            .1
+            .split_whitespace()
+            .next()
+            .unwrap()
+            .parse::<u64>()
+            .unwrap()
+    };
+    let initial_kib = reserved_kib();
     proxy.traffic.reset_every.store(5 * CHUNK_BYTES, Relaxed);
     let outage = async {
         proxy
@@ -161,6 +190,7 @@ async fn backup_and_restore_outlast_resets_and_an_outage() {
     };
     let (_, status) = tokio::join!(backups.take_base_backup(&fixture, "s-1"), outage);
     assert_eq!(status.failed_backup, None);
+    assert!(reserved_kib() < initial_kib + (48 << 10));
     assert!(status.backup_progress.unwrap().starts_with("copied "));
 
     backups.access = proxy.access.clone();

@@ -19,6 +19,9 @@ const MIN_CHUNK_BYTES: u64 = 2 << 20;
 /// Past this limit an allocation fails, only the archiver exits, and the manager restarts it.
 const MAX_HEAP_GROWTH_BYTES: u64 = 256 << 20;
 
+/// By default, glibc keeps freed chunks in an arena for each thread, and a few backups reach that limit.
+pub const GLIBC_TUNABLES: &str = "glibc.malloc.arena_max=1:glibc.malloc.mmap_threshold=0x800000:glibc.malloc.trim_threshold=0x2000000";
+
 /// Sets the OOM score and the data size limit of this process.
 pub fn apply_limits() {
     prefer_as_oom_victim(Path::new(CGROUP_DIR), Path::new("/proc/self/oom_score_adj"));

@@ -257,6 +257,7 @@ impl Manager {
             .arg("--backup")
             .arg(&config.backup)
             .env(SERVICE_ACCOUNT_VARIABLE, account)
+            .env("GLIBC_TUNABLES", crate::archiving::memory::GLIBC_TUNABLES)
             .current_dir("/")
             .stdin(Stdio::null())
             .process_group(0)
