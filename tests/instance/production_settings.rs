@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::fixture::{Fixture, PASSWORD, captured_logs, psql, wait_until};
+use crate::fixture::{Fixture, Node, PASSWORD, captured_logs, psql, wait_until};
 use crate::workflow_access::{consumers_access, request_access, table_access};
 
 fn set_spec(fixture: &Fixture, fields: &Value) {
@@ -164,7 +164,7 @@ async fn large_table_is_rewritten_only_in_the_window() {
         &fixture,
         consumers_access(vec![table_access("customer", true, &[])]),
     );
-    let has_residue = async || {
+    let has_residue = async |node: &Node| {
         node.sql("CHECKPOINT").await.unwrap();
         node.sql_in("app", "SELECT position('erased-' IN pg_read_binary_file(pg_relation_filepath('public.customer'))) > 0").await.as_deref() != Ok("f")
     };
@@ -175,13 +175,31 @@ async fn large_table_is_rewritten_only_in_the_window() {
             == "t"
     })
     .await;
-    assert!(has_residue().await);
+    assert!(has_residue(&node).await);
     wait_until("the bound is published", async || {
         node.app_sql("SHOW domicile.rewrite_days").await.as_deref() == Ok("4")
     })
     .await;
+
+    // The primary is down for a whole window.
+    let backdate_sql = "UPDATE public.domicile_rewrites SET schedule = \
+        (SELECT jsonb_object_agg(key, '2020-01-01T00:00:00Z'::text) FROM jsonb_each(schedule)) WHERE schedule <> '{}' RETURNING database";
+    wait_until("the schedule is saved", async || {
+        node.sql(backdate_sql).await.as_deref() == Ok("app")
+    })
+    .await;
+    node.stop().await;
+    let node = fixture.start(1);
+    wait_until("the missed window is reported", async || {
+        format!("{:?}", fixture.instance_status(1).rights_troubles).contains("was not rewritten")
+    })
+    .await;
+    node.app_sql("SHOW domicile.rewrite_days")
+        .await
+        .unwrap_err();
+
     set_window("0 * * * *");
-    wait_until("the table is rewritten", async || !has_residue().await).await;
+    wait_until("the table is rewritten", async || !has_residue(&node).await).await;
 }
 
 #[tokio::test]

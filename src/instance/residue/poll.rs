@@ -18,7 +18,7 @@ use super::tracker::{
     CleanupJob, CleanupProgress, CleanupStage, CleanupTracker, TableInfo, TableKind,
 };
 use super::xmin_horizon::find_xmin_holder;
-use crate::postgres::session::{PostgresSocket, redact_error};
+use crate::postgres::session::{PostgresSocket, execute, redact_error};
 use crate::postgres::stat_statements;
 use crate::workflows::{DesiredAccess, tenants};
 use domicile_api::names::rights::{Role, role};
@@ -93,6 +93,7 @@ pub async fn poll_and_clean(
         tracker.has_rewrite_space = tables.iter().all(|table| headroom.fits(table.bytes));
     }
     tracker.observe(&tables, erasure_count, xid_horizon, Instant::now());
+    sync_rewrite_schedule(tracker, &tables, socket, &desired.database).await?;
     // Do this before the jobs below rebuild more statistics.
     clean_statistics(client, socket, tracker, poll_interval).await?;
     let mut rewritten_bytes = 0;
@@ -133,6 +134,39 @@ pub async fn poll_and_clean(
         }
     }
     reset_result.map(|()| long_jobs)
+}
+
+/// Keeps the schedule in a replicated table, so that no restart or failover hides a missed rewrite.
+async fn sync_rewrite_schedule(
+    tracker: &mut CleanupTracker,
+    tables: &[TableInfo],
+    socket: &PostgresSocket,
+    database: &str,
+) -> anyhow::Result<()> {
+    const CREATE_SQL: &str = "CREATE TABLE IF NOT EXISTS public.domicile_rewrites (database text PRIMARY KEY, schedule jsonb)";
+    const READ_SQL: &str = "SELECT coalesce((SELECT schedule FROM public.domicile_rewrites WHERE database = $1), '{}')";
+    const WRITE_SQL: &str = "INSERT INTO public.domicile_rewrites VALUES ($1, $2) ON CONFLICT (database) DO UPDATE SET schedule = $2";
+    let schedule = tracker.rewrite_schedule();
+    if schedule.is_none() || schedule == tracker.saved_schedule {
+        return Ok(());
+    }
+    let connection = connect(socket, "postgres").await?;
+    let client = &connection.client;
+    if tracker.saved_schedule.is_none() {
+        execute(client, CREATE_SQL).await?;
+        let row = client
+            .query_one(READ_SQL, &[&database])
+            .await
+            .map_err(|e| redact_error(&e))?;
+        tracker.resume_rewrites(tables, serde_json::from_value(row.try_get(0)?)?);
+    } else {
+        client
+            .execute(WRITE_SQL, &[&database, &serde_json::to_value(&schedule)?])
+            .await
+            .map_err(|e| redact_error(&e))?;
+        tracker.saved_schedule = schedule;
+    }
+    Ok(())
 }
 
 /// Resets `pg_stat_statements` once for all erasures since the last poll.

@@ -1,6 +1,7 @@
 //! Decides when a table that has had only a plain `VACUUM` is rewritten in the maintenance window.
 //! Does no I/O.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
@@ -40,6 +41,9 @@ impl RewriteWindow {
     }
 }
 
+/// The start of the window in which each relfilenode must be rewritten.
+pub type RewriteSchedule = BTreeMap<u32, Timestamp>;
+
 /// Whether a table awaits a rewrite.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DeferredRewrite {
@@ -56,6 +60,17 @@ pub struct DeferredRewrite {
 impl DeferredRewrite {
     pub fn record_vacuum(&mut self, relfilenode: u32) {
         self.relfilenode = Some(relfilenode);
+    }
+
+    pub fn schedule_entry(&self) -> Option<(u32, Timestamp)> {
+        self.relfilenode.zip(self.due_in)
+    }
+
+    /// Takes over the rewrite that an earlier primary scheduled.
+    pub fn resume(&mut self, relfilenode: u32, schedule: &RewriteSchedule) {
+        if let Some(due_in) = schedule.get(&relfilenode) {
+            (self.relfilenode, self.due_in) = (Some(relfilenode), Some(*due_in));
+        }
     }
 
     pub fn record_lock(&mut self, window: Option<RewriteWindow>) {

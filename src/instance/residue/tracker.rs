@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::cooldown::{CleanupDurations, Cooldown};
-use super::rewrite_window::{DeferredRewrite, RewriteWindow};
+use super::rewrite_window::{DeferredRewrite, RewriteSchedule, RewriteWindow};
 use super::statistics::StatisticsTracker;
 use domicile_api::privacy_data_store::MAX_TABLE_REWRITE_BYTES;
 
@@ -188,6 +188,8 @@ pub struct CleanupTracker {
     window: Option<RewriteWindow>,
     /// Whether the volume had the space to rewrite the largest table, at the last inspection.
     pub has_rewrite_space: bool,
+    /// What the database has. `None` until it has been read.
+    pub saved_schedule: Option<RewriteSchedule>,
 }
 
 impl CleanupTracker {
@@ -206,8 +208,31 @@ impl CleanupTracker {
     #[must_use]
     pub fn rewrite_days(&self) -> Option<u32> {
         self.window
-            .filter(|_| self.has_rewrite_space && !self.has_missed_rewrite())
+            .filter(|_| {
+                self.has_rewrite_space
+                    && self.saved_schedule.is_some()
+                    && !self.has_missed_rewrite()
+            })
             .map(|window| window.bound_days)
+    }
+
+    /// Returns `None` if rewrites are disabled.
+    #[must_use]
+    pub fn rewrite_schedule(&self) -> Option<RewriteSchedule> {
+        let entries = self
+            .tables
+            .values()
+            .filter_map(|tracked| tracked.deferred.schedule_entry());
+        self.window.map(|_| entries.collect())
+    }
+
+    pub fn resume_rewrites(&mut self, tables: &[TableInfo], saved: RewriteSchedule) {
+        for table in tables {
+            if let Some(tracked) = self.tables.get_mut(&table.oid) {
+                tracked.deferred.resume(table.relfilenode, &saved);
+            }
+        }
+        self.saved_schedule = Some(saved);
     }
 
     fn has_missed_rewrite(&self) -> bool {
@@ -227,7 +252,8 @@ impl CleanupTracker {
     #[must_use]
     pub fn has_pending_work(&self) -> bool {
         self.statistics.is_pending()
-            || self.window.is_some() && self.rewrite_days().is_none()
+            || self.window.is_some()
+                && (self.rewrite_days().is_none() || self.rewrite_schedule() != self.saved_schedule)
             || self.tables.values().any(|t| t.pending.is_some())
     }
 

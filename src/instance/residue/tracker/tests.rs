@@ -345,6 +345,7 @@ fn blocked_rewrite_lets_the_vacuum_run_and_withdraws_the_bound() {
     complete_job(&mut tracker, &large(0), 1, Duration::ZERO, 1, now);
     assert_eq!(open_window(&mut tracker, 0), None);
     tracker.has_rewrite_space = true;
+    tracker.resume_rewrites(&large(0), RewriteSchedule::new());
     tracker.observe(&large(1), 2, 200, now);
     let rewrite = pending_job(&tracker, &large(1), 1, now);
     assert!(rewrite.is_rewrite());
