@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use futures::StreamExt as _;
 use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
 
 use super::download::fetch;
 use crate::postgres::binaries;
@@ -24,6 +25,8 @@ use domicile_shared::tls;
 
 const MAX_CHUNK_BYTES: usize = 64 << 20;
 const FETCH_CONCURRENCY: usize = 4;
+const BLOCK_BYTES: usize = 512 << 10;
+const BUFFERED_BLOCKS: usize = 8;
 /// The checksum list that `pg_verifybackup` compares the files with.
 const MANIFEST_FILE: &str = "backup_manifest";
 
@@ -39,13 +42,14 @@ pub async fn download_and_extract(
 ) -> anyhow::Result<()> {
     let (sender, receiver) = mpsc::channel(1);
     let (task_keys, task_pgdata) = (keys.clone(), pgdata.to_owned());
-    let extracting = tokio::task::spawn_blocking(move || {
-        let chunks = ChunkReader {
-            receiver,
-            chunk: Cursor::default(),
-        };
-        extract(chunks, &task_keys, &task_pgdata)
-    });
+    let (block_sender, blocks) = mpsc::channel(BUFFERED_BLOCKS);
+    // Decoding and writing each keep a core busy.
+    let stages = [
+        spawn_blocking(move || decode(ChunkReader::new(receiver), &task_keys, &block_sender)),
+        spawn_blocking(move || {
+            unpack(ChunkReader::new(blocks), &task_pgdata).map_err(|e| extract_error(&e))
+        }),
+    ];
     let id = backup.id.as_str();
     let chunks = futures::stream::iter(0..backup.pieces).map(|number| async move {
         let name = base_backup_chunk_path(id, number);
@@ -66,10 +70,9 @@ pub async fn download_and_extract(
         }
     }
     drop((sender, chunks));
-    extracting
-        .await
-        .unwrap_or_else(|e| Err(e.into()))
-        .map_err(|reason| anyhow!("base backup {id} {reason}"))?;
+    for result in futures::future::join_all(stages).await {
+        result?.map_err(|reason| anyhow!("base backup {id} {reason}"))?;
+    }
     verify(tools, pgdata).await
 }
 
@@ -77,6 +80,15 @@ pub async fn download_and_extract(
 struct ChunkReader {
     receiver: mpsc::Receiver<Vec<u8>>,
     chunk: Cursor<Vec<u8>>,
+}
+
+impl ChunkReader {
+    fn new(receiver: mpsc::Receiver<Vec<u8>>) -> Self {
+        Self {
+            receiver,
+            chunk: Cursor::default(),
+        }
+    }
 }
 
 impl Read for ChunkReader {
@@ -94,20 +106,36 @@ impl Read for ChunkReader {
     }
 }
 
-/// Decrypts, decompresses and unpacks the chunks into `pgdata`. Error messages are sentence
-/// fragments: the caller puts the backup's name before them.
-fn extract(chunks: ChunkReader, keys: &Keyring, pgdata: &Path) -> anyhow::Result<()> {
-    let extract_error = |e: std::io::Error| anyhow!("could not be extracted: {e}");
-    tls::create_private_dir(pgdata).map_err(extract_error)?;
-    let compressed = keys.decrypt(chunks)?;
-    let tar = zstd::stream::read::Decoder::new(compressed).map_err(extract_error)?;
+/// Returns a sentence fragment: the caller puts the backup's name before it.
+fn extract_error(error: &std::io::Error) -> anyhow::Error {
+    anyhow!("could not be extracted: {error}")
+}
+
+/// Decrypts and decompresses the chunks, until they end or the receiver of `blocks` fails.
+fn decode(
+    chunks: ChunkReader,
+    keys: &Keyring,
+    blocks: &mpsc::Sender<Vec<u8>>,
+) -> anyhow::Result<()> {
+    let mut tar =
+        zstd::stream::read::Decoder::new(keys.decrypt(chunks)?).map_err(|e| extract_error(&e))?;
+    loop {
+        let mut block = Vec::with_capacity(BLOCK_BYTES);
+        let read = (&mut tar).take(BLOCK_BYTES as u64).read_to_end(&mut block);
+        if read.map_err(|e| extract_error(&e))? == 0 || blocks.blocking_send(block).is_err() {
+            return Ok(());
+        }
+    }
+}
+
+fn unpack(tar: ChunkReader, pgdata: &Path) -> std::io::Result<()> {
+    tls::create_private_dir(pgdata)?;
     let mut archive = tar::Archive::new(tar);
     archive.set_preserve_permissions(true);
     archive.set_preserve_mtime(false);
-    archive.unpack(pgdata).map_err(extract_error)?;
+    archive.unpack(pgdata)?;
     // Read to the end, because only then is truncation detected.
-    std::io::copy(&mut archive.into_inner(), &mut std::io::sink()).map_err(extract_error)?;
-    Ok(())
+    std::io::copy(&mut archive.into_inner(), &mut std::io::sink()).map(drop)
 }
 
 /// Checks all files against the backup manifest, if the image has `pg_verifybackup`.
