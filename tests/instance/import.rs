@@ -4,7 +4,7 @@ pub mod faults;
 pub mod source;
 
 use domicile::api::privacy_data_store::ImportPhase::{
-    Blocked, Canceled, Checked, Completed, Mismatch, Synchronized,
+    Blocked, Canceled, Checked, Completed, Mismatch, Releasing, Synchronized,
 };
 use domicile::api::privacy_data_store::ImportStage;
 use domicile::backup::base_backup::RecoveryTarget;
@@ -364,6 +364,31 @@ async fn failed_offline_copy_reopens_the_source_and_quotes_no_row() {
     assert!(!format!("{status:?}{}", captured_logs()).contains("ImportedCanary"));
     assert_eq!(source.traces().await, before);
     assert!(!fixture.path(1, "volume/import").exists());
+}
+
+#[tokio::test]
+#[ignore = "make soak: starts a store and a source"]
+async fn import_is_not_complete_until_the_source_is_released() {
+    let (fixture, source, node, _) = Box::pin(start_following("BeforeOpen")).await;
+    source.admin("CREATE FUNCTION refuse() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE division_by_zero; END'; \
+         ALTER FUNCTION refuse OWNER TO app; \
+         CREATE EVENT TRIGGER refuse ON ddl_command_start WHEN TAG IN ('DROP PUBLICATION') EXECUTE FUNCTION refuse(); \
+         ALTER EVENT TRIGGER refuse DISABLE").await;
+    for (stage, phase) in [
+        (ImportStage::Checked, Checked),
+        (ImportStage::Synchronized, Synchronized),
+    ] {
+        fixture.import_until(stage);
+        fixture.wait_for_phase(phase).await;
+    }
+    source.admin("ALTER EVENT TRIGGER refuse ENABLE").await;
+    fixture.import_until(ImportStage::CutOver);
+    fixture.wait_for_phase(Releasing).await;
+    node.app_sql("DELETE FROM customer").await.unwrap();
+    source.sql("app", "SELECT").await.unwrap_err();
+    source.admin("DROP EVENT TRIGGER refuse").await;
+    fixture.wait_for_phase(Completed).await;
+    assert!(source.traces().await.starts_with("0|0|"));
 }
 
 #[tokio::test]

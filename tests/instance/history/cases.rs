@@ -96,3 +96,15 @@ cases! {
         MarkRecoveryTarget, opt_out(1, Given::Id), opt_out(2, Given::Id), OptIn(1), Restore,
     ] => "1 2-sale 3";
 }
+
+/// The oracle computes for seconds, so the instance manager needs a thread of its own.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make soak: submits 1,000 requests"]
+async fn thousand_erasures_during_an_import_close_without_review() {
+    assert_eq!(
+        Box::pin(super::runner::erase_during_import(2000))
+            .await
+            .unwrap(),
+        1000
+    );
+}

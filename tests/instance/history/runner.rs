@@ -142,6 +142,31 @@ pub async fn run(history: &[Event], spare: &[Event]) -> Result<Summary, Failure>
     })
 }
 
+/// Requests the erasure of every second account during an import, without waiting in between. Returns the number of accounts that remain.
+pub async fn erase_during_import(accounts: Subject) -> Result<usize, Violation> {
+    let mut runner = Box::pin(Runner::start(1, true)).await;
+    for subjects in Vec::from_iter(1..=accounts).chunks(100) {
+        let sql = Vec::from_iter(subjects.iter().map(|s| runner.data.sign_up_sql(*s, 0)));
+        runner.store.sql("app", &sql.join(";")).await;
+    }
+    runner.read_accounts().await;
+    runner.now = 1;
+    for account in runner.accounts.clone().iter().step_by(2) {
+        runner
+            .submit(Kind::Deletion, account, Given::Address, Approval::NotNeeded)
+            .await?;
+    }
+    Box::pin(runner.apply(Event::Import)).await?;
+    let mut unfinished = runner
+        .oracle
+        .requests
+        .iter()
+        .filter(|r| r.view["state"] != "closed");
+    unfinished.try_for_each(stuck)?;
+    runner.store.destroy().await;
+    Ok(runner.accounts.len())
+}
+
 fn stuck(request: &Request) -> Result<(), Violation> {
     let view = &request.view;
     let steps = view["steps"].as_array().into_iter().flatten();
@@ -643,18 +668,17 @@ impl Runner {
     }
 
     async fn check_lookups(&mut self) -> Result<(), Violation> {
-        if self.accounts.is_empty() {
-            return Ok(());
-        }
-        let subjects = self.accounts.iter();
-        let subjects =
-            subjects.flat_map(|a| [self.all_identifiers(a), json!({&self.manifest.id: a.id})]);
-        let body = json!({"subjects": Vec::from_iter(subjects)});
-        let lookup = self.post("/v1/lookups", &body).await;
-        let results = lookup["results"].as_array().unwrap().chunks(2);
-        for (account, results) in self.accounts.iter().zip(results) {
-            self.oracle
-                .check_lookups(account.subject, [&results[0], &results[1]])?;
+        for accounts in self.accounts.clone().chunks(50) {
+            let subjects = accounts.iter();
+            let subjects =
+                subjects.flat_map(|a| [self.all_identifiers(a), json!({&self.manifest.id: a.id})]);
+            let body = json!({"subjects": Vec::from_iter(subjects)});
+            let lookup = self.post("/v1/lookups", &body).await;
+            let results = lookup["results"].as_array().unwrap().chunks(2);
+            for (account, results) in accounts.iter().zip(results) {
+                self.oracle
+                    .check_lookups(account.subject, [&results[0], &results[1]])?;
+            }
         }
         Ok(())
     }

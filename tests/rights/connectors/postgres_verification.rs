@@ -466,6 +466,33 @@ async fn store_backups_extend_residue_period() {
 }
 
 #[tokio::test]
+async fn evidence_states_table_rewrites_and_statement_logs() {
+    let fixture = PostgresFixture::new().await;
+    for setting in [
+        "backups_gone_after_days = 16",
+        "rewrite_days = 10",
+        "statement_logging = on",
+    ] {
+        fixture
+            .server
+            .execute(&format!("ALTER DATABASE app SET domicile.{setting}"))
+            .await;
+    }
+    let (subjects, database) = (
+        [test_subject(1)],
+        fixture.database(&[&fixture.server.address]),
+    );
+    let connector =
+        fixture.connector_for_target(&target("app", Some(database), rules()), TEST_LIMITS);
+    let evidence = erase_ok(&*connector, &subjects).await;
+    let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
+    let (proof, residue_days) = expect_absent(&presences[0]);
+    assert_eq!(residue_days, 26);
+    assert_eq!(proof.get("tablesRewrittenWithinDays"), Some(&10.into()));
+    assert!(proof.contains_key("mayStayInLogs"), "{proof:?}");
+}
+
+#[tokio::test]
 async fn unresponsive_cached_connection_is_replaced_without_a_failure() {
     let fixture = PostgresFixture::new().await;
     let subjects = [test_subject(1)];

@@ -265,12 +265,13 @@ mod tests {
             }
         };
         let healthy = with_backup_at("2026-11-22T02:00:05Z");
+        let last_chunk_at = std::cell::Cell::new(None);
         let reason_for = |spec: &Backup,
                           inventory: &BackupInventory,
                           status: &BackupStatus,
                           instances: &[InstanceStatus]| {
             let inputs = HealthInputs {
-                last_chunk_at: None,
+                last_chunk_at: last_chunk_at.get(),
                 namespace: "n",
                 store: "s",
                 spec,
@@ -308,6 +309,13 @@ mod tests {
             reason_for(&daily, &old, &none, &[]),
             Some(reasons::BACKUP_OVERDUE)
         );
+        for (at, reason) in [
+            (now, None),
+            (now - STALL_TIMEOUT, Some(reasons::BACKUP_OVERDUE)),
+        ] {
+            last_chunk_at.set(Some(at));
+            assert_eq!(reason_for(&daily, &old, &none, &[]), reason);
+        }
         // Lost keys are reported until they are recovered or the backups are discarded or expire,
         // even if a newer backup exists.
         let lost = |inventory: &BackupInventory| BackupInventory {
