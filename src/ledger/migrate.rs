@@ -84,6 +84,7 @@ const MIGRATIONS: &[Migration] = &[
     (48, "load_of_cleanup", ""),
     (49, "data_map", include_str!("migrations/0049_data_map.sql")),
     (50, "content_scans", include_str!("migrations/0050_content_scans.sql")),
+    (51, "reissued_ids", ""),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

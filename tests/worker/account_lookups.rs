@@ -361,3 +361,40 @@ async fn hold_with_a_removed_identifier_suspends_erasures() {
     let customers = select(&setup.shop, "SELECT count(*) FROM customers").await;
     assert_eq!(customers, "3");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_request_waits_for_staff_if_a_new_system_issues_its_id_later() {
+    let setup = RestoredShop::start("CREATE DATABASE moved TEMPLATE shop").await;
+    setup.shop.batch_execute(FINISH_RESTORE_SQL).await.unwrap();
+    let open = setup
+        .submit_deletion(json!({"email": customer(1).email}))
+        .await;
+    setup.wait_for(PENDING_SQL, "0").await;
+    let moved = setup.fixture.shop.connect_as_superuser("moved").await;
+    moved
+        .batch_execute("TRUNCATE customers CASCADE")
+        .await
+        .unwrap();
+    setup.point_shop_at("moved");
+    setup
+        .submit_deletion(json!({"email": customer(2).email}))
+        .await;
+    setup.wait_for(PENDING_SQL, "0").await;
+
+    moved
+        .batch_execute("INSERT INTO customers (id, email) VALUES ('canary-1', 'another')")
+        .await
+        .unwrap();
+    // As when a hold is released.
+    select(
+        &setup.ledger,
+        &format!("SELECT ledger.repeat_lookup('{open}')"),
+    )
+    .await;
+    setup
+        .wait_for(
+            "SELECT max(request::text) FROM ledger.step WHERE evidence ? 'awaitsSelection'",
+            &open.to_string(),
+        )
+        .await;
+}

@@ -38,12 +38,34 @@ BEGIN
     DROP PUBLICATION IF EXISTS domicile_import;
 END $$;
 
-CREATE PROCEDURE domicile_import.cancel(force boolean = false) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
+-- Requests, legal holds and the suppression list may refer to IDs that the store has issued, so the source must not issue them again.
+CREATE PROCEDURE domicile_import.skip_ids(count bigint) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    s pg_sequence;
+    last numeric;
+    remaining numeric;
+BEGIN
+    FOR s IN SELECT q.* FROM pg_sequence q JOIN pg_class c ON c.oid = seqrelid WHERE NOT seqcycle AND relpersistence <> 't' LOOP
+        BEGIN
+            last := nextval(s.seqrelid);
+            remaining := div(CASE WHEN s.seqincrement > 0 THEN s.seqmax ELSE s.seqmin END - last, s.seqincrement);
+            PERFORM setval(s.seqrelid, (last + s.seqincrement * least(count, div(remaining, 10)))::bigint);
+        EXCEPTION WHEN insufficient_privilege OR sequence_generator_limit_exceeded THEN
+            RAISE WARNING '%: advance it beyond the store''s last value before applications reconnect', SQLERRM;
+        END;
+    END LOOP;
+END $$;
+
+CREATE PROCEDURE domicile_import.cancel(force boolean = false, skipped_ids bigint = 10000000)
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 BEGIN
     -- The lock makes this wait for a fence that is about to commit.
-    IF (SELECT reopen_sql IS NOT NULL FROM domicile_import.state FOR UPDATE) AND NOT force THEN
-        RAISE 'the cutover has started, so the store may accept writes'
-            USING HINT = 'Stop or delete the store, and run CALL domicile_import.cancel(force => true). The source lacks the store''s commits.';
+    IF (SELECT reopen_sql IS NOT NULL FROM domicile_import.state FOR UPDATE) THEN
+        IF NOT force THEN
+            RAISE 'the cutover has started, so the store may accept writes'
+                USING HINT = 'Stop or delete the store, and run CALL domicile_import.cancel(force => true). The source lacks the store''s commits.';
+        END IF;
+        CALL domicile_import.skip_ids(skipped_ids);
     END IF;
     -- The sessions of a lost primary would keep their locks until TCP times out.
     PERFORM pg_terminate_backend(pid) FROM pg_stat_activity

@@ -175,7 +175,9 @@ BEGIN
         SET submitted_identifiers = coalesce(r.submitted_identifiers, r.ciphertext), ciphertext = result.identifiers, names = result.names,
             folded_hashes = nullif(ARRAY(SELECT unnest(r.folded_hashes || result.folded_hashes) EXCEPT SELECT unnest(result.replaced_hashes)), '{}'),
             hashes = result.hashes, candidates = result.candidates, selected_accounts = result.selected_accounts,
-            contradicted = result.contradicted, resolver_changed = false,
+            contradicted = result.contradicted,
+            -- The new system may issue a candidate's ID at any later time, so only a selection by staff ends the checks.
+            resolver_changed = r.resolver_changed AND NOT result.evidence ? 'awaitsSelection',
             state = CASE WHEN result.evidence ? 'awaitsSelection' THEN 'awaiting-approval' ELSE r.state END
         WHERE r.id = result.request;
         INSERT INTO ledger.subject_index (request, search_hash)
