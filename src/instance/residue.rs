@@ -342,6 +342,12 @@ impl ResidueCleaner {
                 Some(Ok(Ok(progress))) => progress,
                 _ => CleanupProgress::connection_lost(&job),
             };
+            if job.deadline.is_some() && progress.remaining.is_none() {
+                info!(
+                    table = job.table.name,
+                    "rewrote a table in the maintenance window"
+                );
+            }
             self.tracker
                 .record_progress(&job, progress, poll_interval, now);
         }

@@ -9,11 +9,13 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
 use tracing::info;
 
 use super::cleanup::{clean_statistics, clean_table};
 use super::connect;
 use super::headroom::Headroom;
+use super::rewrite_window::RewriteSchedule;
 use super::tracker::{
     CleanupJob, CleanupProgress, CleanupStage, CleanupTracker, TableInfo, TableKind,
 };
@@ -147,24 +149,24 @@ async fn sync_rewrite_schedule(
     const READ_SQL: &str = "SELECT coalesce((SELECT schedule FROM public.domicile_rewrites WHERE database = $1), '{}')";
     const WRITE_SQL: &str = "INSERT INTO public.domicile_rewrites VALUES ($1, $2) ON CONFLICT (database) DO UPDATE SET schedule = $2";
     let schedule = tracker.rewrite_schedule();
-    if schedule.is_none() || schedule == tracker.saved_schedule {
+    if tracker.saved_schedule.as_ref() == Some(&schedule) {
         return Ok(());
     }
     let connection = connect(socket, "postgres").await?;
     let client = &connection.client;
     if tracker.saved_schedule.is_none() {
-        execute(client, CREATE_SQL).await?;
-        let row = client
-            .query_one(READ_SQL, &[&database])
-            .await
-            .map_err(|e| redact_error(&e))?;
-        tracker.resume_rewrites(tables, serde_json::from_value(row.try_get(0)?)?);
+        let saved = match client.query_one(READ_SQL, &[&database]).await {
+            Err(e) if e.code() == Some(&SqlState::UNDEFINED_TABLE) => RewriteSchedule::new(),
+            row => serde_json::from_value(row.map_err(|e| redact_error(&e))?.try_get(0)?)?,
+        };
+        tracker.resume_rewrites(tables, saved);
     } else {
+        execute(client, CREATE_SQL).await?;
         client
             .execute(WRITE_SQL, &[&database, &serde_json::to_value(&schedule)?])
             .await
             .map_err(|e| redact_error(&e))?;
-        tracker.saved_schedule = schedule;
+        tracker.saved_schedule = Some(schedule);
     }
     Ok(())
 }

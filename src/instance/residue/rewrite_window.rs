@@ -41,14 +41,16 @@ impl RewriteWindow {
     }
 }
 
-/// The start of the window in which each relfilenode must be rewritten.
-pub type RewriteSchedule = BTreeMap<u32, Timestamp>;
+/// Each relfilenode whose rewrite evidence may have promised, with the start of its window once that is known.
+pub type RewriteSchedule = BTreeMap<u32, Option<Timestamp>>;
 
 /// Whether a table awaits a rewrite.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DeferredRewrite {
     /// The relfilenode that may hold erased bytes.
     relfilenode: Option<u32>,
+    /// The relfilenode whose rewrite evidence may have promised.
+    promised: Option<u32>,
     /// The first window that opens after the `VACUUM`.
     due_in: Option<Timestamp>,
     /// The last window in which the table was rewritten, or ran out of time. Each window locks it only once.
@@ -62,14 +64,21 @@ impl DeferredRewrite {
         self.relfilenode = Some(relfilenode);
     }
 
-    pub fn schedule_entry(&self) -> Option<(u32, Timestamp)> {
-        self.relfilenode.zip(self.due_in)
+    pub fn record_promise(&mut self, relfilenode: u32, has_pending_vacuum: bool) {
+        if has_pending_vacuum || self.relfilenode.is_some() {
+            self.promised = Some(relfilenode);
+        }
+    }
+
+    pub fn schedule_entry(&self) -> Option<(u32, Option<Timestamp>)> {
+        Some((self.promised?, self.due_in))
     }
 
     /// Takes over the rewrite that an earlier primary scheduled.
     pub fn resume(&mut self, relfilenode: u32, schedule: &RewriteSchedule) {
         if let Some(due_in) = schedule.get(&relfilenode) {
-            (self.relfilenode, self.due_in) = (Some(relfilenode), Some(*due_in));
+            self.promised = Some(relfilenode);
+            (self.relfilenode, self.due_in) = (due_in.and(self.promised), *due_in);
         }
     }
 
@@ -79,6 +88,7 @@ impl DeferredRewrite {
 
     /// Any rewrite counts, including one by an administrator.
     pub fn observe_file(&mut self, relfilenode: u32) {
+        self.promised.take_if(|promised| *promised != relfilenode);
         if self.relfilenode != Some(relfilenode) {
             (self.relfilenode, self.due_in) = (None, None);
         }
@@ -100,11 +110,11 @@ impl DeferredRewrite {
         window.closes_at.filter(|at| now + MIN_REMAINING < *at)
     }
 
-    /// Returns whether a whole window has passed without the rewrite.
+    /// Returns whether a whole window has passed without the rewrite, or no window remains for it.
     pub fn is_missed(&self, window: Option<RewriteWindow>) -> bool {
-        self.due_in
-            .zip(window)
-            .is_some_and(|(due_in, window)| due_in < window.start)
+        window.map_or(self.promised.is_some(), |window| {
+            self.due_in.is_some_and(|due_in| due_in < window.start)
+        })
     }
 }
 

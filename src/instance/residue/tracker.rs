@@ -25,6 +25,8 @@ const VACUUM_ONLY_MESSAGE: &str = "the table is in use, so only a plain VACUUM c
     during a maintenance window";
 
 const MISSED_WINDOW_MESSAGE: &str = "the table was not rewritten in the last maintenance window; lengthen the window, or run VACUUM FULL";
+const NO_WINDOW_MESSAGE: &str = "evidence has promised a rewrite, but rewrites are now disabled; run VACUUM FULL, or set \
+     spec.maintenanceWindow.rewriteTables to AfterErasure";
 /// The longest delay with which sessions flush their cumulative statistics.
 pub const STATS_FLUSH_DELAY: Duration = Duration::from_secs(60);
 
@@ -186,6 +188,8 @@ pub struct CleanupTracker {
     /// show in the table's counters yet.
     last_activity: Option<Instant>,
     window: Option<RewriteWindow>,
+    /// Until when newly detected erasures may have evidence that promises a rewrite.
+    promises_until: Option<Instant>,
     /// Whether the volume had the space to rewrite the largest table, at the last inspection.
     pub has_rewrite_space: bool,
     /// What the database has. `None` until it has been read.
@@ -194,6 +198,9 @@ pub struct CleanupTracker {
 
 impl CleanupTracker {
     pub fn set_window(&mut self, window: Option<RewriteWindow>, now: Instant) {
+        if self.rewrite_days().is_some() {
+            self.promises_until = Some(now + STATS_FLUSH_DELAY * 2);
+        }
         self.window = window;
         for tracked in self.tables.values_mut() {
             tracked.deferred.observe_window(window);
@@ -216,14 +223,12 @@ impl CleanupTracker {
             .map(|window| window.bound_days)
     }
 
-    /// Returns `None` if rewrites are disabled.
     #[must_use]
-    pub fn rewrite_schedule(&self) -> Option<RewriteSchedule> {
-        let entries = self
-            .tables
+    pub fn rewrite_schedule(&self) -> RewriteSchedule {
+        self.tables
             .values()
-            .filter_map(|tracked| tracked.deferred.schedule_entry());
-        self.window.map(|_| entries.collect())
+            .filter_map(|tracked| tracked.deferred.schedule_entry())
+            .collect()
     }
 
     pub fn resume_rewrites(&mut self, tables: &[TableInfo], saved: RewriteSchedule) {
@@ -252,8 +257,12 @@ impl CleanupTracker {
     #[must_use]
     pub fn has_pending_work(&self) -> bool {
         self.statistics.is_pending()
-            || self.window.is_some()
-                && (self.rewrite_days().is_none() || self.rewrite_schedule() != self.saved_schedule)
+            || self.window.is_some() && self.rewrite_days().is_none()
+            || self.has_missed_rewrite()
+            || self
+                .saved_schedule
+                .as_ref()
+                .is_some_and(|saved| *saved != self.rewrite_schedule())
             || self.tables.values().any(|t| t.pending.is_some())
     }
 
@@ -307,6 +316,16 @@ impl CleanupTracker {
                 .vacuum_residue
                 .filter(|(relfilenode, _)| *relfilenode == table.relfilenode);
             tracked.deferred.observe_file(table.relfilenode);
+            if self.window.is_some() || self.promises_until.is_some_and(|until| now < until) {
+                let awaits_vacuum = tracked
+                    .pending
+                    .as_ref()
+                    .is_some_and(|p| p.stage <= CleanupStage::Vacuum);
+                tracked.deferred.record_promise(
+                    table.relfilenode,
+                    awaits_vacuum && table.bytes > MAX_TABLE_REWRITE_BYTES,
+                );
+            }
             let counters = (erasure_count, table.changed_rows);
             let stage = match table.kind {
                 TableKind::MaterializedView => CleanupStage::Refresh,
@@ -526,7 +545,10 @@ impl CleanupTracker {
                 .blocker
                 .as_deref()
                 .filter(|_| pending_overdue || is_missed)
-                .or(is_missed.then_some(MISSED_WINDOW_MESSAGE));
+                .or(is_missed.then_some(
+                    self.window
+                        .map_or(NO_WINDOW_MESSAGE, |_| MISSED_WINDOW_MESSAGE),
+                ));
             if let Some(reason) = reason.or(residue_overdue.then_some(VACUUM_ONLY_MESSAGE)) {
                 let message = format!(
                     "erased data remains in the data files of {}: {reason}",
