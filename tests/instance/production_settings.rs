@@ -81,6 +81,16 @@ async fn production_manifest_takes_effect() {
     })
     .await;
 
+    let mut mistaken = postgres.clone();
+    mistaken["parameters"] = json!({"auto_explain.log_min_duration": "5sec", "auto_explain.log_analize": "on", "pgaudit.log": "ddl"});
+    set_spec(&fixture, &json!({"postgres": mistaken}));
+    for text in [
+        "auto_explain.log_analize, auto_explain.log_min_duration",
+        "pgaudit is not in",
+    ] {
+        fixture.wait_for_message(1, text).await;
+    }
+
     postgres["personalDataInLogs"].take();
     postgres["hba"] = json!([{"roles": ["web-shop"], "method": "Certificate"},
         {"roles": ["dba"], "address": "127.0.0.0/8", "method": "Password"}, {"method": "Reject"}]);
@@ -183,7 +193,7 @@ async fn large_table_is_rewritten_only_in_the_window() {
 
     // The primary is down for a whole window.
     let backdate_sql = "UPDATE public.domicile_rewrites SET schedule = \
-        (SELECT jsonb_object_agg(key, '2020-01-01T00:00:00Z'::text) FROM jsonb_each(schedule)) WHERE schedule <> '{}' RETURNING database";
+        (SELECT jsonb_object_agg(key, '2020-01-01T00:00:00Z'::text) FROM jsonb_each(schedule)) WHERE schedule::text ~ 'Z' RETURNING database";
     wait_until("the schedule is saved", async || {
         node.sql(backdate_sql).await.as_deref() == Ok("app")
     })
@@ -197,6 +207,12 @@ async fn large_table_is_rewritten_only_in_the_window() {
     node.app_sql("SHOW domicile.rewrite_days")
         .await
         .unwrap_err();
+
+    set_spec(&fixture, &json!({"maintenanceWindow": null}));
+    wait_until("the broken promise is reported", async || {
+        format!("{:?}", fixture.instance_status(1).rights_troubles).contains("now disabled")
+    })
+    .await;
 
     set_window("0 * * * *");
     wait_until("the table is rewritten", async || !has_residue(&node).await).await;

@@ -424,10 +424,12 @@ impl Manager {
             CONFIG_POLL_INTERVAL,
         );
         if (refresh_due || !self.maintenance.conf_loaded)
-            && let Ok((fingerprint, pending)) = server_status::read_configuration(session).await
+            && let Ok((fingerprint, pending, rejected)) =
+                server_status::read_configuration(session).await
         {
             self.maintenance.conf_loaded = fingerprint == self.maintenance.conf_fingerprint;
             self.maintenance.pending_restart = pending;
+            self.parameters.rejected_by_libraries = rejected;
         }
         if self.maintenance.conf_loaded {
             self.parameters

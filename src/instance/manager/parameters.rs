@@ -36,6 +36,8 @@ pub(super) struct ParameterState {
     pub(super) decrease_blocker: Option<String>,
     /// The validation that is in progress, if any.
     pub(super) validation_task: Option<BackgroundTask<ValidatedParameters>>,
+    /// The validation loads no library, so only the running server finds these mistakes.
+    pub(super) rejected_by_libraries: Vec<String>,
     /// The result of the last validation.
     validated: Option<ValidatedParameters>,
     /// PostgreSQL's startup error, if the manager has fallen back to the last working parameters.
@@ -194,6 +196,18 @@ impl ParameterState {
         }
     }
 
+    fn rejected(&self) -> impl Iterator<Item = &str> {
+        let at_run_time = self
+            .rejected_by_libraries
+            .iter()
+            .filter(|name| self.in_use.contains_key(*name));
+        self.validated
+            .iter()
+            .flat_map(|validated| &validated.rejected)
+            .chain(at_run_time)
+            .map(String::as_str)
+    }
+
     /// Describes the parameters that are not applied and need user action.
     pub(super) fn errors(&self) -> Vec<String> {
         let mut errors = Vec::new();
@@ -202,8 +216,8 @@ impl ParameterState {
                 "PostgreSQL failed to start with the requested parameters and is using the last working ones: {reason}"
             ));
         }
-        let rejected = self.validated.as_ref().map(|validated| &validated.rejected);
-        if let Some(rejected) = rejected.filter(|rejected| !rejected.is_empty()) {
+        let rejected = Vec::from_iter(self.rejected());
+        if !rejected.is_empty() {
             errors.push(format!(
                 "PostgreSQL rejected these parameters, so they are not applied: {}",
                 rejected.join(", ")
@@ -242,7 +256,7 @@ impl ParameterState {
     ) -> usize {
         let mut names: BTreeSet<&str> = pending.iter().map(String::as_str).collect();
         if let Some(validated) = &self.validated {
-            names.extend(validated.rejected.iter().map(String::as_str));
+            names.extend(self.rejected());
             names.extend(validated.lockouts.keys().copied());
             names.extend((!validated.missing_libraries.is_empty()).then_some(LIBRARIES));
             let all_names = validated.accepted.keys().chain(self.in_use.keys());

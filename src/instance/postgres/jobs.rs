@@ -377,6 +377,19 @@ pub async fn validate_parameters(
         }
     }
     result.lockouts = find_lockouts(&candidates);
+    // CloudNativePG loads these libraries by itself, so its users expect the logs.
+    for (library, names) in [("pgaudit", "pgaudit.*"), ("auto_explain", "auto_explain.*")] {
+        if !libraries.contains(library)
+            && candidates
+                .keys()
+                .any(|name| name.split('.').next() == Some(library))
+        {
+            result.lockouts.insert(
+                names,
+                format!("{library} is not in spec.postgres.libraries"),
+            );
+        }
+    }
     candidates.retain(|name, _| !result.lockouts.contains_key(name.as_str()));
     if candidates.is_empty() || postgres_accepts(context, &candidates).await {
         result.accepted = candidates;

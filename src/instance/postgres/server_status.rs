@@ -109,7 +109,9 @@ const WAL_SIZE_SQL: &str = "SELECT coalesce(sum(size), 0)::bigint FROM pg_ls_wal
 /// before a restart. A restart would not change such a parameter, so the query excludes it.
 const CONFIGURATION_SQL: &str = "SELECT coalesce(current_setting('domicile.configuration', true), ''), \
     ARRAY(SELECT name::text FROM pg_settings s WHERE pending_restart AND (source = 'configuration file' \
-        OR EXISTS (SELECT FROM pg_file_settings f WHERE lower(f.name) = lower(s.name))) ORDER BY 1)";
+        OR EXISTS (SELECT FROM pg_file_settings f WHERE lower(f.name) = lower(s.name))) ORDER BY 1), \
+    ARRAY(SELECT name FROM pg_file_settings WHERE error IS NOT NULL AND name LIKE '%.%' \
+        EXCEPT SELECT name FROM pg_settings WHERE pending_restart ORDER BY 1)";
 
 /// Excludes the instance's own base backup to the bucket. That backup uses the Unix socket, so a
 /// remote client cannot impersonate it.
@@ -172,9 +174,12 @@ pub async fn read_wal_size(session: &Session) -> anyhow::Result<u64> {
 
 /// Returns the fingerprint of the `postgresql.conf` that PostgreSQL has loaded
 /// (`domicile.configuration`), and the sorted names of the parameters that are pending a restart.
-pub async fn read_configuration(session: &Session) -> anyhow::Result<(String, Vec<String>)> {
+/// The last list has the parameters that a loaded library rejects.
+pub async fn read_configuration(
+    session: &Session,
+) -> anyhow::Result<(String, Vec<String>, Vec<String>)> {
     let row = session.query_one(CONFIGURATION_SQL).await?;
-    Ok((row.try_get(0)?, row.try_get(1)?))
+    Ok((row.try_get(0)?, row.try_get(1)?, row.try_get(2)?))
 }
 
 async fn query_server_status(session: &Session) -> anyhow::Result<ServerStatus> {
