@@ -266,6 +266,17 @@ impl StepExecutor<'_> {
                 data.remove("endpoints");
             }
         }
+        if resource.kind == "Deployment" {
+            let actual = call_api(
+                "read the Deployment",
+                self.owned.api(resource).get(&desired.name_any()),
+            )
+            .await?;
+            super::custom_metadata::clear_removed(
+                &mut desired.data["spec"]["template"]["metadata"],
+                &actual.data["spec"]["template"]["metadata"],
+            );
+        }
         self.owned.update(resource, &desired).await
     }
 
@@ -294,14 +305,20 @@ impl StepExecutor<'_> {
         name: &str,
         metadata: &Value,
     ) -> anyhow::Result<()> {
-        let patch = Patch::Merge(json!({ "metadata": metadata }));
-        let (api, params) = (self.api(object), PatchParams::default());
-        match call_api(
-            "update the labels and annotations",
-            api.patch(name, &params, &patch),
-        )
-        .await
-        {
+        let (api, patch) = (self.api(object), json!({ "metadata": metadata }));
+        let update = async {
+            if object != ObjectKind::Secret {
+                return api
+                    .patch(name, &PatchParams::default(), &Patch::Merge(patch))
+                    .await;
+            }
+            // The operator may update Secrets, but may not patch them.
+            let mut secret = json!(api.get(name).await?);
+            json_patch::merge(&mut secret, &patch);
+            let secret = serde_json::from_value(secret).map_err(kube::Error::SerdeError)?;
+            api.replace(name, &PostParams::default(), &secret).await
+        };
+        match call_api("update the labels and annotations", Box::pin(update)).await {
             // An earlier step may have deleted the object.
             Err(error) if !is_not_found(&error) => Err(error),
             _ => Ok(()),

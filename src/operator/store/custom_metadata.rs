@@ -46,7 +46,25 @@ fn patch(current: &ObjectMeta, desired: Option<&CustomMetadata>) -> Option<Value
 
 /// Adds `spec.podMetadata` to the metadata of a new pod, where admission webhooks expect it.
 pub fn add_to_pod(metadata: &mut Value, store: &PrivacyDataStore) {
-    let patch = patch(&ObjectMeta::default(), store.spec.pod_metadata.as_ref()).unwrap_or_default();
+    add_missing(
+        metadata,
+        patch(&ObjectMeta::default(), store.spec.pod_metadata.as_ref()),
+    );
+}
+
+/// Makes the `desired` metadata, as a merge patch, remove the custom keys that only `actual` has.
+pub fn clear_removed(desired: &mut Value, actual: &Value) {
+    add_missing(
+        desired,
+        patch(
+            &serde_json::from_value(actual.clone()).unwrap_or_default(),
+            None,
+        ),
+    );
+}
+
+fn add_missing(metadata: &mut Value, patch: Option<Value>) {
+    let patch = patch.unwrap_or_default();
     for field in ["labels", "annotations"] {
         for (key, value) in patch[field].as_object().into_iter().flatten() {
             if metadata[field][key].is_null() {

@@ -2,11 +2,13 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use domicile_benchmarks::failover::inject::request_switchover;
-use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace, wait_for_deletion};
+use domicile_test_support::harness::{
+    DEFAULT_TIMEOUT, Harness, TestNamespace, wait_for, wait_for_deletion,
+};
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::DeleteParams;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{relax_failure_detection, wait_for_sql_result};
 
@@ -42,6 +44,9 @@ async fn switchover_is_transparent_to_pooled_clients() -> Result<()> {
             relax_failure_detection(store);
             store["spec"]["pooler"] =
                 json!({ "image": "pgbouncer:1", "instances": 2, "connections": 4 });
+            for field in ["podMetadata", "secretMetadata"] {
+                store["spec"][field] = json!({"labels": {"team": "a"}});
+            }
         }))
         .await?;
     let store = scope.wait_for_ready("books").await?;
@@ -68,11 +73,36 @@ async fn switchover_is_transparent_to_pooled_clients() -> Result<()> {
     let force_delete = DeleteParams::default().grace_period(0);
     scope.api::<Pod>().delete("reader", &force_delete).await?;
 
+    assert_custom_labels_can_be_replaced(&scope).await?;
     scope
         .patch("books", json!({ "spec": { "pooler": null } }))
         .await?;
     wait_for_deletion(scope.api::<Deployment>(), "books-pooler").await?;
     scope.remove_in_background().await
+}
+
+async fn assert_custom_labels_can_be_replaced(scope: &TestNamespace) -> Result<()> {
+    let metadata = json!({"labels": {"team": null, "tier": "b"}});
+    scope
+        .patch(
+            "books",
+            json!({"spec": {"podMetadata": metadata, "secretMetadata": metadata}}),
+        )
+        .await?;
+    let is_replaced = |object: &Value| {
+        ["team", "tier"]
+            .iter()
+            .all(|key| object["metadata"]["labels"][key] == metadata["labels"][key])
+    };
+    wait_for(scope.api::<Secret>(), "books-pooler", |secret| {
+        is_replaced(&json!(secret))
+    })
+    .await?;
+    wait_for(scope.api::<Deployment>(), "books-pooler", |pooler| {
+        is_replaced(&json!(pooler.spec)["template"])
+    })
+    .await?;
+    Ok(())
 }
 
 /// Switches over once every client is writing, and waits until each has written to the new primary.
