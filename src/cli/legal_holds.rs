@@ -116,7 +116,13 @@ impl HoldsCommand {
                     "identifiers": identifiers, "basis": args.basis, "reference": args.reference, "targets": args.target,
                     "reviewBy": args.review_by, "incomplete": args.incomplete,
                 });
-                session.post("/v1/holds", &body).await?
+                let response = session.post("/v1/holds", &body).await?;
+                anyhow::ensure!(
+                    !response.status().is_server_error(),
+                    "the gateway responded with {}, so the hold may not have been placed: run `kubectl domicile holds list`, and place it again if it is missing",
+                    response.status()
+                );
+                response
             }
             Self::Show(args) => {
                 session

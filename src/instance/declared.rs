@@ -55,6 +55,8 @@ pub struct DeclaredObjects {
     /// nothing is declared.
     fingerprint: Option<String>,
     app_database: String,
+    /// Whether an import may still create the groups of the roles.
+    is_importing: bool,
     /// The owner of the application's database, and the default owner of the others.
     owner: String,
     /// The additional databases, each with its explicit owner, if any.
@@ -72,6 +74,7 @@ impl DeclaredObjects {
     pub fn omit_app_database(&mut self) {
         self.extensions.remove(&self.app_database);
         self.locales.remove(&self.app_database);
+        self.is_importing = true;
     }
 
     #[must_use]
@@ -92,6 +95,7 @@ impl DeclaredObjects {
                 .filter_map(|(name, locale)| Some((name.clone(), locale.clone()?)))
                 .collect(),
             fingerprint: declared_fingerprint(spec),
+            is_importing: false,
             app_database: spec.database.name.clone(),
             owner: spec.database.owner.clone(),
             databases: databases.collect(),

@@ -603,7 +603,12 @@ fn classify_connect_error(
             )
         )),
         "42501" => ConnectError::Credentials(format!(
-            "{name}: role {role} is not permitted to connect to database {database}; run GRANT CONNECT for it"
+            "{name}: role {role} is not permitted to connect to database {database}; {}",
+            if connector.is_store {
+                "the store admits it by itself, but during an import only after the cutover"
+            } else {
+                "run GRANT CONNECT for it"
+            }
         )),
         "3D000" => {
             ConnectError::NoDatabase(format!("database {database} does not exist on {name}"))

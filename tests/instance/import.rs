@@ -62,7 +62,7 @@ async fn assert_online_import_is_intact(fixture: Fixture) {
     let (before, node) = (source.traces().await, fixture.start(1));
     let differences = fixture.wait_for_phase(Checked).await.differences;
     assert!(
-        matches!(&differences[..], [a, b] if a.ends_with("watcher") && b.ends_with("synchronous_commit")),
+        matches!(&differences[..], [a, b, c] if a.ends_with("watcher") && b.ends_with("none for app") && c.ends_with(": synchronous_commit")),
         "{differences:?}"
     );
     assert_eq!(source.traces().await, before);
@@ -126,6 +126,12 @@ async fn assert_online_import_is_intact(fixture: Fixture) {
         .await
         .unwrap();
     assert_eq!(source.traces().await, before);
+    let new_id_sql = "WITH new AS (INSERT INTO customer (tenant) VALUES (1) RETURNING id) SELECT id > 10000000 FROM new";
+    assert_eq!(
+        source.sql("app", new_id_sql).await.unwrap(),
+        "t",
+        "the source must not reuse the store's IDs"
+    );
     if fixture.bin_dir == postgres_bin_dir() {
         // This constraint rejects a superuser.
         node.sql_in(
@@ -190,6 +196,7 @@ async fn preflight_lists_all_blockers_and_their_remedies_work() {
         CREATE PUBLICATION everything FOR ALL TABLES; CREATE TYPE mood AS ENUM ('a'); CREATE TABLE hashed (a mood) PARTITION BY HASH (a); \
         ALTER TABLE hashed OWNER TO app; \
          CREATE FUNCTION definer() RETURNS name LANGUAGE sql SECURITY DEFINER RETURN current_user").await;
+    source.admin("CREATE ROLE \"Data Team\" ROLE app").await;
     source
         .admin("ALTER SYSTEM SET timezone = 'Asia/Tokyo'")
         .await;
@@ -226,14 +233,14 @@ async fn preflight_lists_all_blockers_and_their_remedies_work() {
     fixture.update_store(|store| store.spec.database.extensions = vec!["citext".into()]);
     source.import_into(
         &fixture,
-        json!({"until": "CutOver", "mode": "Offline", "renameRoles": {"postgres": "former-admin"}}),
+        json!({"until": "CutOver", "mode": "Offline", "renameRoles": {"postgres": "former-admin", "Data Team": "data"}}),
     );
     fixture.wait_for_phase(Completed).await;
     let sql = "SELECT definer(), encode(lo_get(77), 'escape'), (TABLE keyless), (TABLE cache), current_setting('timezone'), (TABLE zone), \
-        (SELECT rolbypassrls FROM pg_roles WHERE rolname = 'former-admin')";
+        (SELECT rolbypassrls FROM pg_roles WHERE rolname = 'former-admin'), (SELECT rolname FROM pg_roles WHERE rolname ILIKE 'data%')";
     assert_eq!(
         node.app_sql(sql).await.unwrap(),
-        "former-admin|blob|1|1|Asia/Tokyo|Asia/Tokyo|f"
+        "former-admin|blob|1|1|Asia/Tokyo|Asia/Tokyo|f|data"
     );
 }
 

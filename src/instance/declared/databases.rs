@@ -144,8 +144,13 @@ async fn create(
         locale.map(locale::create_options).unwrap_or_default()
     );
     let created = execute(client, &sql).await;
-    if locale.is_some() {
-        created.context("check that the image has its locale")?;
+    if let Some(locale) = locale {
+        created.with_context(|| {
+            format!(
+                "check that the locale {} is valid, and that the image has it",
+                serde_json::json!(locale)
+            )
+        })?;
     } else {
         created?;
     }

@@ -89,6 +89,7 @@ pub(super) async fn reconcile(
         roles: desired,
         passwords,
         owner,
+        is_importing,
         ..
     }: &DeclaredObjects,
 ) -> anyhow::Result<RoleReport> {
@@ -124,7 +125,10 @@ pub(super) async fn reconcile(
             ));
             continue;
         }
-        let errors = update_role(session, role, existing, &observed).await;
+        let mut role = role.clone();
+        role.member_of
+            .retain(|group| !is_importing || observed.contains_key(group));
+        let errors = update_role(session, &role, existing, &observed).await;
         report.errors.extend(errors);
         match passwords.0.get(name) {
             None => report.awaiting_password = true,

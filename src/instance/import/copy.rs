@@ -28,16 +28,17 @@ const MAX_TOOL_ERRORS: usize = 16;
 /// Limits the locks that one transaction holds.
 const BATCH_SIZE: usize = 200;
 /// The only parts of a tool's error that are reported once it handles rows, which errors can quote.
-const KNOWN_CAUSES: [&str; 8] = [
+const KNOWN_CAUSES: [&str; 7] = [
     "No space left on device",
     "violates check constraint",
     "violates foreign key constraint",
     "could not create unique index",
-    "does not exist",
     "permission denied",
     "out of shared memory",
     "connection",
 ];
+
+pub const SEARCH_PATH_HINT: &str = "a function in a constraint or index may use unqualified names: at the source, run ALTER FUNCTION … SET search_path";
 
 /// Removes the dump, which holds personal data that no erasure reaches.
 pub async fn remove_dump(volume_root: &Path) -> std::io::Result<()> {
@@ -392,6 +393,9 @@ fn schema_error(error: &tokio_postgres::Error) -> anyhow::Error {
 
 fn redact(error: &str) -> String {
     let step = error.split(':').next().unwrap_or_default();
+    if error.contains("does not exist") {
+        return format!("{step} ({SEARCH_PATH_HINT})");
+    }
     KNOWN_CAUSES
         .iter()
         .find(|cause| error.contains(*cause))

@@ -64,6 +64,7 @@ pub struct SourceRole {
     pub inherits: bool,
     pub bypasses_rls: bool,
     pub is_privileged: bool,
+    pub has_connection_limit: bool,
     /// Each group, with the options `INHERIT` and `SET` that memberships have since PostgreSQL 16.
     pub groups: Vec<(String, [Option<bool>; 2])>,
 }

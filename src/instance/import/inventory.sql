@@ -20,7 +20,7 @@ SELECT jsonb_build_object(
     'secureOwners', ARRAY(SELECT DISTINCT pg_get_userbyid(relowner) FROM relations WHERE relrowsecurity),
     'grants', ARRAY(SELECT jsonb_build_array(privilege_type, pg_get_userbyid(nullif(grantee, 0)), is_grantable) FROM database_grants),
     'roles', ARRAY(SELECT jsonb_build_object('name', rolname, 'inherits', rolinherit, 'bypassesRls', rolbypassrls AND NOT rolsuper,
-            'isPrivileged', rolsuper OR rolcreatedb OR rolcreaterole OR rolreplication OR r.oid IN (SELECT member FROM pg_auth_members WHERE admin_option),
+            'hasConnectionLimit', rolconnlimit >= 0, 'isPrivileged', rolsuper OR rolcreatedb OR rolcreaterole OR rolreplication OR r.oid IN (SELECT member FROM pg_auth_members WHERE admin_option),
             'groups', ARRAY(SELECT jsonb_build_array(pg_get_userbyid(roleid),
                                 jsonb_build_array(bool_or((to_jsonb(m) ->> 'inherit_option')::bool), bool_or((to_jsonb(m) ->> 'set_option')::bool)))
                             FROM pg_auth_members m WHERE member = r.oid AND NOT to_jsonb(m) @> '{"inherit_option": false, "set_option": false}'

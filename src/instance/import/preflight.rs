@@ -67,7 +67,7 @@ pub fn assess(
     report.check_owners(plan);
     report.check_logins(plan, &clearance.erasure_roles);
     let dropped = source.settings.iter().filter(|s| {
-        !plan.keeps_setting(&s.name)
+        !plan.keeps_setting(s)
             && s.role
                 .as_ref()
                 .is_none_or(|role| plan.map_role(role).is_some())
@@ -109,7 +109,7 @@ Finding::WalLevel => format!("the source's wal_level is {names}: set it to logic
 Finding::UnboundedSlot => "the import's replication slot could fill the source's disk: set max_slot_wal_keep_size there".to_owned(),
 Finding::NoFreeSlot => format!("all {names} replication slots of the source are in use: raise max_replication_slots there"),
 Finding::LargeObjects => format!("logical replication omits the source's {names} large objects: set spec.import.mode to Offline"),
-Finding::NoIdentity => format!("publishing {names} would break UPDATE and DELETE at the source: add a primary key, or run ALTER TABLE … REPLICA IDENTITY FULL (neither may include generated columns)"),
+Finding::NoIdentity => format!("publishing {names} would break UPDATE and DELETE at the source: add a primary key, or run ALTER TABLE … REPLICA IDENTITY FULL (neither may include generated columns, and FULL cannot compare json, xml or geometric columns)"),
 Finding::IncomparableIdentity => format!("REPLICA IDENTITY FULL cannot compare a column, such as a json column, of {names}: use a primary key as the replica identity"),
 Finding::UnloggedRows => format!("logical replication omits the rows of {names}: at the source, run ALTER TABLE … SET LOGGED"),
 Finding::ReplicaTriggers => format!("ALWAYS or REPLICA triggers of {names} would fire again in the store: make them ordinary triggers, or set spec.import.mode to Offline"), };
@@ -205,7 +205,7 @@ names => self.differences.extend(names.map(|names| format!("roles that get the s
                     .filter(|group| {
                         *group != name && declared.member_of.iter().all(|g| g != group)
                     });
-                self.blockers.extend(list(missing).map(|groups| format!("role {name} would lose memberships: add {groups} to its memberOf in spec.roles")));
+                self.blockers.extend(list(missing).map(|groups| format!("role {name} would lose memberships: add {groups} to its memberOf in spec.roles, and rename any with capitals or spaces in spec.import.renameRoles")));
             }
         }
         let reduced = plan.roles().filter(|(_, role)| {
@@ -217,6 +217,18 @@ names => self.differences.extend(names.map(|names| format!("roles that get the s
         let reduced = reduced
             .filter(|(name, role)| is_declared(name) || plan.source.owners.contains(&role.name));
         self.differences.extend(list(reduced.map(|(name, _)| name)).map(|names| format!("SUPERUSER, CREATEDB, CREATEROLE, REPLICATION and privileged memberships are not imported for {names}")));
+        let has_limit = |name: &str| {
+            spec.roles
+                .iter()
+                .any(|role| role.name == name && role.connection_limit.is_some())
+        };
+        let unlimited = plan.roles().filter(|(name, role)| {
+            role.has_connection_limit && is_declared(name) && !has_limit(name)
+        });
+        self.differences
+            .extend(list(unlimited.map(|(name, _)| name)).map(|names| {
+                format!("connection limits come only from spec.roles, which has none for {names}")
+            }));
         // Only a count, because such roles are often named after people.
         let logins = plan
             .source
@@ -225,7 +237,7 @@ names => self.differences.extend(names.map(|names| format!("roles that get the s
             .filter(|name| !erasure_roles.contains(*name))
             .filter_map(|name| plan.map_role(name));
         if let count @ 1.. = logins.filter(|name| !is_declared(name)).count() {
-            self.differences.push(format!("{count} of the source's login roles are not in spec.roles, and so cannot log in to the store"));
+            self.differences.push(format!("{count} of the source's login roles are not in spec.roles, and so cannot log in to the store (list them at the source with \\du)"));
         }
         let is_shared = |name: &&String| {
             **name == plan.source.login

@@ -165,7 +165,11 @@ impl<'a> ImportPlan<'a> {
     }
 
     /// Returns whether the application could have made a setting itself, and it weakens no guarantee.
-    pub fn keeps_setting(self, name: &str) -> bool {
+    pub fn keeps_setting(self, Setting { role, name, value }: &Setting) -> bool {
+        // A read-only role must not become writable.
+        if name == "default_transaction_read_only" {
+            return role.is_some() && ["on", "true", "yes", "1"].contains(&&*value.to_lowercase());
+        }
         let is_custom = name
             .split_once('.')
             .is_some_and(|(prefix, _)| !["domicile", "pgaudit", "rds"].contains(&prefix));
@@ -179,7 +183,8 @@ impl<'a> ImportPlan<'a> {
         is_unprivileged && !parameters::is_reserved(name) && !name.contains("tablespace")
     }
 
-    fn setting_sql(self, Setting { role, name, value }: &Setting) -> Option<String> {
+    fn setting_sql(self, setting: &Setting) -> Option<String> {
+        let Setting { role, name, value } = setting;
         let scope = match role {
             Some(role) => format!("ROLE {} IN DATABASE", ident(self.map_role(role)?)),
             None => "DATABASE".to_owned(),
@@ -189,7 +194,7 @@ impl<'a> ImportPlan<'a> {
             "role" => escape_literal(self.map_role(value)?),
             _ => escape_literal(value),
         };
-        self.keeps_setting(name).then(|| {
+        self.keeps_setting(setting).then(|| {
             format!(
                 "ALTER {scope} {} SET {} TO {value};",
                 ident(&self.request.spec.database.name),
@@ -205,9 +210,11 @@ impl<'a> ImportPlan<'a> {
                 .iter()
                 .any(|part| name.contains(part))
         };
-        let settings = self.source.settings.iter().filter(|s| {
-            s.role.is_none() && self.keeps_setting(&s.name) && affects_results(&s.name)
-        });
+        let settings = self
+            .source
+            .settings
+            .iter()
+            .filter(|s| s.role.is_none() && self.keeps_setting(s) && affects_results(&s.name));
         let calls = settings.map(|s| {
             format!(
                 "SELECT pg_catalog.set_config({}, {}, false);",

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::Client;
 use tracing::info;
 
-use super::copy::{DatabaseCopy, remove_dump};
+use super::copy::{DatabaseCopy, SEARCH_PATH_HINT, remove_dump};
 use super::inventory::{Inventory, read_fingerprint};
 use super::roles::ImportPlan;
 use super::source::{BEGIN_SNAPSHOT_SQL, Source, read_clearance, session_sql};
@@ -505,7 +505,7 @@ impl Runner {
                     );
                 }
             } else if is_failing {
-                report.blockers.push("the subscription fails: see the SQLSTATE in the primary's log. To start over, set spec.import.until to Checked".to_owned());
+                report.blockers.push(format!("the subscription fails: see the SQLSTATE in the primary's log. With 42883 or 42P01, {SEARCH_PATH_HINT}. To start over, set spec.import.until to Checked"));
             }
             self.report(report);
             self.pause(self.context.poll_interval * FOLLOW_POLLS).await;
@@ -644,9 +644,9 @@ impl Runner {
             target.state.result = Some(result.clone());
         }
         target.commit("").await?;
-        let owner = self.requests.borrow().spec.database.owner.clone();
+        let request = Box::new(self.requests.borrow().clone());
         retired
-            .and(target.drop_import_role(&owner).await)
+            .and(target.drop_import_role(&request).await)
             .with_context(|| result.message.clone())?;
         self.report(result);
         Ok(())

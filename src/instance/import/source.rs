@@ -168,7 +168,7 @@ impl Source {
         ensure!(
             is_open || !is_outdated,
             "the source has already been cut over to a store, so it lacks later commits and may hold erased data: restore that \
-             store's backup instead. To reopen the source anyway, run {CANCEL_SQL} there"
+             store's backup instead. To reopen the source anyway, run CALL domicile_import.cancel(force => true) there"
         );
         let is_own = is_own
             && self

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio_postgres::Client;
 
 use super::source::{Source, SourceClaim};
-use super::{ImportContext, MONEY_OPTION, query_value, wait_until};
+use super::{ImportContext, ImportRequest, MONEY_OPTION, query_value, wait_until};
 use crate::postgres::logins::{ensure_role_sql, role_exists};
 use crate::postgres::session::{LocalConnection, PostgresSocket, Session, execute, redact_error};
 use domicile_api::privacy_data_store::ImportStatus;
@@ -270,14 +270,31 @@ impl Target {
         Ok(())
     }
 
-    pub async fn drop_import_role(&self, owner: &str) -> anyhow::Result<()> {
+    /// Also drops the roles that a rehearsal or a policy needed under their former names.
+    pub async fn drop_import_role(&self, request: &ImportRequest) -> anyhow::Result<()> {
         if role_exists(self.client(), Login::Import).await? {
             let sql = format!(
                 "REASSIGN OWNED BY {role} TO {}; DROP OWNED BY {role}; DROP ROLE {role}",
-                ident(owner),
+                ident(&request.spec.database.owner),
                 role = ident(IMPORT_ROLE)
             );
             execute(&self.context.connect(Login::Superuser).await?.client, &sql).await?;
+            let unused_sql = "SELECT format('DROP ROLE %I', rolname) FROM pg_roles WHERE rolname = ANY ($1::text[]::name[]) AND NOT rolcanlogin \
+                AND rolname !~ '^(pg_|domicile)' AND oid NOT IN (SELECT refobjid FROM pg_shdepend UNION SELECT unnest(ARRAY[roleid, member]) FROM pg_auth_members)";
+            let renames = &request.import.rename_roles;
+            let former = Vec::from_iter(
+                renames
+                    .keys()
+                    .filter(|name| renames.values().all(|new| new != *name)),
+            );
+            for row in self
+                .client()
+                .query(unused_sql, &[&former])
+                .await
+                .map_err(|e| redact_error(&e))?
+            {
+                execute(self.client(), row.try_get(0)?).await?;
+            }
         }
         Ok(())
     }

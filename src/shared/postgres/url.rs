@@ -46,6 +46,14 @@ pub(super) fn parse_url(url: &str, has_ca: bool) -> Result<Config, UrlError> {
     if !url.starts_with("postgresql://") && !url.starts_with("postgres://") {
         return Err(UrlError::Scheme);
     }
+    // After an unescaped `@`, the rest of the password would become the host, which errors name.
+    let after_second_at = url
+        .split('?')
+        .next()
+        .and_then(|base| base.splitn(3, '@').nth(2));
+    if after_second_at.is_some_and(|rest| rest.contains(['/', ':', '.'])) {
+        return Err(UrlError::Syntax);
+    }
     Config::from_str(&normalize_url(url, has_ca)?).map_err(|_| UrlError::Syntax)
 }
 
@@ -109,4 +117,20 @@ pub(super) fn named_hosts(config: &Config) -> Result<Vec<NamedHost>, UrlError> {
         });
     }
     Ok(named)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_part_of_a_password_becomes_the_host() {
+        for password in ["p@ss/w", "p@ss"] {
+            assert_eq!(
+                parse_url(&format!("postgresql://app:{password}@db/shop"), false).err(),
+                Some(UrlError::Syntax)
+            );
+        }
+        parse_url("postgresql://app:p%40ss@db/shop@2", false).unwrap();
+    }
 }

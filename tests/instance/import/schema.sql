@@ -8,6 +8,8 @@ GRANT CONNECT ON DATABASE legacy TO eraser;
 ALTER DATABASE legacy SET timezone = 'America/New_York';
 ALTER DATABASE legacy SET synchronous_commit = off;
 ALTER DATABASE legacy SET shop.edition = 'it''s new';
+ALTER ROLE app CONNECTION LIMIT 70;
+ALTER ROLE "Read Only" SET default_transaction_read_only = on;
 ALTER ROLE app SET search_path = "$user", public, "Odd, Schema";
 CREATE SCHEMA "Odd, Schema" AUTHORIZATION migrator;
 GRANT USAGE ON SCHEMA "Odd, Schema" TO "Read Only";
