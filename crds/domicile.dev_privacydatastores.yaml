@@ -412,6 +412,8 @@ spec:
                         minLength: 1
                         type: string
                         x-kubernetes-validations:
+                        - message: "invalid ICU locale: start with a language code, as in de-DE or und-u-kn"
+                          rule: self.matches('^([a-zA-Z]{2,3}([-_@].*)?|@.*)$')
                         - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
                           rule: "!self.contains('\\uFFFD')"
                     type: object
@@ -533,6 +535,8 @@ spec:
                           minLength: 1
                           type: string
                           x-kubernetes-validations:
+                          - message: "invalid ICU locale: start with a language code, as in de-DE or und-u-kn"
+                            rule: self.matches('^([a-zA-Z]{2,3}([-_@].*)?|@.*)$')
                           - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
                             rule: "!self.contains('\\uFFFD')"
                       type: object
@@ -830,8 +834,8 @@ spec:
                       rule: >-
                         self.all(k,
                         k.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
-                    - message: "Domicile manages the keys domicile.dev/*, cluster-autoscaler.kubernetes.io/safe-to-evict*, app.kubernetes.io/managed-by and app.kubernetes.io/component: remove them"
-                      rule: "!self.exists(k, k.startsWith('domicile.dev/') || k.startsWith('cluster-autoscaler.kubernetes.io/safe-to-evict') || k in ['app.kubernetes.io/managed-by', 'app.kubernetes.io/component'])"
+                    - message: "Domicile or Kubernetes manages the keys domicile.dev/*, topology.kubernetes.io/*, pod-template-hash, cluster-autoscaler.kubernetes.io/safe-to-evict*, app.kubernetes.io/managed-by and app.kubernetes.io/component: remove them"
+                      rule: "!self.exists(k, k.startsWith('domicile.dev/') || k.startsWith('cluster-autoscaler.kubernetes.io/safe-to-evict') || k.startsWith('topology.kubernetes.io/') || k in ['pod-template-hash', 'app.kubernetes.io/managed-by', 'app.kubernetes.io/component'])"
                   labels:
                     additionalProperties:
                       maxLength: 63
@@ -845,8 +849,8 @@ spec:
                       rule: >-
                         self.all(k,
                         k.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
-                    - message: "Domicile manages the keys domicile.dev/*, cluster-autoscaler.kubernetes.io/safe-to-evict*, app.kubernetes.io/managed-by and app.kubernetes.io/component: remove them"
-                      rule: "!self.exists(k, k.startsWith('domicile.dev/') || k.startsWith('cluster-autoscaler.kubernetes.io/safe-to-evict') || k in ['app.kubernetes.io/managed-by', 'app.kubernetes.io/component'])"
+                    - message: "Domicile or Kubernetes manages the keys domicile.dev/*, topology.kubernetes.io/*, pod-template-hash, cluster-autoscaler.kubernetes.io/safe-to-evict*, app.kubernetes.io/managed-by and app.kubernetes.io/component: remove them"
+                      rule: "!self.exists(k, k.startsWith('domicile.dev/') || k.startsWith('cluster-autoscaler.kubernetes.io/safe-to-evict') || k.startsWith('topology.kubernetes.io/') || k in ['pod-template-hash', 'app.kubernetes.io/managed-by', 'app.kubernetes.io/component'])"
                 type: object
               pooler:
                 description: >-
@@ -1456,8 +1460,8 @@ spec:
                       rule: >-
                         self.all(k,
                         k.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
-                    - message: "Domicile manages the keys domicile.dev/*, cluster-autoscaler.kubernetes.io/safe-to-evict*, app.kubernetes.io/managed-by and app.kubernetes.io/component: remove them"
-                      rule: "!self.exists(k, k.startsWith('domicile.dev/') || k.startsWith('cluster-autoscaler.kubernetes.io/safe-to-evict') || k in ['app.kubernetes.io/managed-by', 'app.kubernetes.io/component'])"
+                    - message: "Domicile or Kubernetes manages the keys domicile.dev/*, topology.kubernetes.io/*, pod-template-hash, cluster-autoscaler.kubernetes.io/safe-to-evict*, app.kubernetes.io/managed-by and app.kubernetes.io/component: remove them"
+                      rule: "!self.exists(k, k.startsWith('domicile.dev/') || k.startsWith('cluster-autoscaler.kubernetes.io/safe-to-evict') || k.startsWith('topology.kubernetes.io/') || k in ['pod-template-hash', 'app.kubernetes.io/managed-by', 'app.kubernetes.io/component'])"
                   labels:
                     additionalProperties:
                       maxLength: 63
@@ -1471,8 +1475,8 @@ spec:
                       rule: >-
                         self.all(k,
                         k.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
-                    - message: "Domicile manages the keys domicile.dev/*, cluster-autoscaler.kubernetes.io/safe-to-evict*, app.kubernetes.io/managed-by and app.kubernetes.io/component: remove them"
-                      rule: "!self.exists(k, k.startsWith('domicile.dev/') || k.startsWith('cluster-autoscaler.kubernetes.io/safe-to-evict') || k in ['app.kubernetes.io/managed-by', 'app.kubernetes.io/component'])"
+                    - message: "Domicile or Kubernetes manages the keys domicile.dev/*, topology.kubernetes.io/*, pod-template-hash, cluster-autoscaler.kubernetes.io/safe-to-evict*, app.kubernetes.io/managed-by and app.kubernetes.io/component: remove them"
+                      rule: "!self.exists(k, k.startsWith('domicile.dev/') || k.startsWith('cluster-autoscaler.kubernetes.io/safe-to-evict') || k.startsWith('topology.kubernetes.io/') || k in ['pod-template-hash', 'app.kubernetes.io/managed-by', 'app.kubernetes.io/component'])"
                 type: object
               serviceAccount:
                 description: >-
@@ -2556,6 +2560,12 @@ spec:
                 maxItems: 32
                 type: array
                 x-kubernetes-list-type: atomic
+              importedAt:
+                description: >-
+                  Time by which an import had opened the store. No earlier time can be used as a
+                  recovery target. Set by the operator.
+                format: date-time
+                type: string
               instances:
                 description: Status of each instance in this Kubernetes cluster.
                 items:

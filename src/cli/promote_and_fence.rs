@@ -340,7 +340,7 @@ async fn force_promote(
     let is_done = move |store: Option<&PrivacyDataStore>| {
         store.is_none_or(|s| primary::current(s).is_some_and(|l| l.term > term))
     };
-    match tokio::time::timeout(WAIT_TIMEOUT, await_condition(api, &name, is_done)).await {
+    match tokio::time::timeout(WAIT_TIMEOUT, Box::pin(await_condition(api, &name, is_done))).await {
         Err(_) => {
             print!("{out}");
             bail!(

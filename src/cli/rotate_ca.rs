@@ -85,7 +85,12 @@ pub async fn run(
             consumed && reported
         })
     };
-    match tokio::time::timeout(START_TIMEOUT, await_condition(api, name, has_started)).await {
+    match tokio::time::timeout(
+        START_TIMEOUT,
+        Box::pin(await_condition(api, name, has_started)),
+    )
+    .await
+    {
         Err(_) => bail!(
             "timed out after {}s waiting for the CA rotation to start. Check that the operator is running, and see `kubectl describe \
              pds {name}`. The request is still pending; cancel it with `kubectl annotate pds {name} {}-`",

@@ -37,6 +37,7 @@ pub struct DatabaseLocale {
     /// ICU locale that determines the sort order, such as `en-US`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128))]
+    #[x_kube(validation = Rule::new("self.matches('^([a-zA-Z]{2,3}([-_@].*)?|@.*)$')").message("invalid ICU locale: start with a language code, as in de-DE or und-u-kn"))]
     pub icu: Option<String>,
 
     /// Locale of PostgreSQL's builtin provider (version 17 and later), such as `C.UTF-8`.

@@ -10,8 +10,8 @@ use crate::schema::{annotations_schema, label_map_schema};
 const KEYS_RULE: &str = "self.all(k, k.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))";
 const KEYS_MESSAGE: &str = "invalid key: use a name of at most 63 characters with an optional DNS prefix, for example example.com/team";
 const RESERVED_RULE: &str = "!self.exists(k, k.startsWith('domicile.dev/') || k.startsWith('cluster-autoscaler.kubernetes.io/safe-to-evict') \
-    || k in ['app.kubernetes.io/managed-by', 'app.kubernetes.io/component'])";
-const RESERVED_MESSAGE: &str = "Domicile manages the keys domicile.dev/*, cluster-autoscaler.kubernetes.io/safe-to-evict*, \
+    || k.startsWith('topology.kubernetes.io/') || k in ['pod-template-hash', 'app.kubernetes.io/managed-by', 'app.kubernetes.io/component'])";
+const RESERVED_MESSAGE: &str = "Domicile or Kubernetes manages the keys domicile.dev/*, topology.kubernetes.io/*, pod-template-hash, cluster-autoscaler.kubernetes.io/safe-to-evict*, \
     app.kubernetes.io/managed-by and app.kubernetes.io/component: remove them";
 
 /// Additional labels and annotations. Do not include personal data.

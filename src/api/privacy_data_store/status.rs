@@ -136,6 +136,11 @@ pub struct PrivacyDataStoreStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(merge_strategy = MapMerge::Atomic)]
     pub restored: Option<RestoreRecord>,
+
+    /// Time by which an import had opened the store. No earlier time can be used as a recovery target. Set by the operator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "date_time_schema")]
+    pub imported_at: Option<MicroTime>,
 }
 
 /// An image that was rejected because its PostgreSQL major version differs from that of the store's data.

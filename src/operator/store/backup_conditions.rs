@@ -84,7 +84,23 @@ pub fn backed_up_condition(store: &PrivacyDataStore) -> Option<ConditionDraft> {
             message,
         ));
     }
-    let Some(earliest) = &backup_status.earliest else {
+    let imported_at = store.status.as_ref().and_then(|s| s.imported_at.as_ref());
+    let has_backup = !backup_status.backups.is_empty();
+    if has_backup && store.spec.import.is_some() && imported_at.is_none() {
+        let message =
+            "backups work, and point-in-time recovery will be possible from the import's cutover";
+        return Some(ConditionDraft::new(
+            kind,
+            true,
+            reasons::AS_SPECIFIED,
+            message,
+        ));
+    }
+    let Some(earliest) = backup_status
+        .earliest
+        .as_ref()
+        .or(imported_at.filter(|_| has_backup))
+    else {
         let message = "the operator has not checked the backup bucket yet";
         return Some(ConditionDraft::unknown(kind, reasons::UNKNOWN, message));
     };

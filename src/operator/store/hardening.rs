@@ -9,6 +9,37 @@ use crate::common::effective_policy::{Problem, summarize_problems};
 use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::{ConditionDraft, HARDENED, reasons};
 use domicile_api::pooling::PgBouncerVersion;
+use domicile_api::privacy_data_store::HbaMethod;
+
+/// A mistyped name in a restricting rule admits the clients that the rule should stop.
+fn find_unknown_hba_name(store: &PrivacyDataStore) -> Option<Problem> {
+    let spec = &store.spec;
+    let is_role = |name: &String| {
+        *name == spec.database.owner || spec.roles.iter().any(|role| role.name == *name)
+    };
+    let is_database = |name: &String| {
+        *name == spec.database.name
+            || name == "postgres"
+            || spec.databases.iter().any(|d| d.name == *name)
+    };
+    let mut rules = spec
+        .postgres
+        .hba
+        .iter()
+        .filter(|rule| rule.method != HbaMethod::Password);
+    let name = rules.find_map(|rule| {
+        rule.roles
+            .iter()
+            .find(|name| !is_role(name))
+            .or(rule.databases.iter().find(|name| !is_database(name)))
+    })?;
+    Some(Problem::new(
+        reasons::UNSAFE_PRIVILEGES,
+        format!(
+            "spec.postgres.hba restricts {name}, which the spec does not declare: correct the name, or declare it"
+        ),
+    ))
+}
 
 /// Returns the condition, or `None` to keep the recorded one while a new `primary` has not checked
 /// the database yet.
@@ -47,6 +78,7 @@ pub fn condition(store: &PrivacyDataStore, primary: &str) -> Option<ConditionDra
                        NetworkPolicy instead";
         problems.push(Problem::new(reasons::UNSAFE_PRIVILEGES, message.to_owned()));
     }
+    problems.extend(find_unknown_hba_name(store));
     if store.spec.database.owner.starts_with("domicile_") {
         problems.push(Problem {
             reason: reasons::RESERVED_NAME,

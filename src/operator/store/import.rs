@@ -1,6 +1,7 @@
 //! Derives the `Imported` condition from the primary's report, and lets a deleted store release its source.
 
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
@@ -35,8 +36,14 @@ pub fn status(store: &PrivacyDataStore) -> Option<ImportStatus> {
     });
     let reported = reported.filter(|status| opened.is_none() || is_open(status));
     let (phase, message) = opened.unwrap_or_else(|| {
+        let is_cutting_over =
+            earlier.is_some_and(|c| c.reason == ImportPhase::CuttingOver.reason());
         (
-            ImportPhase::Checking,
+            if is_cutting_over {
+                ImportPhase::CuttingOver
+            } else {
+                ImportPhase::Checking
+            },
             "waiting for the primary and its standbys".to_owned(),
         )
     });
@@ -50,6 +57,15 @@ pub fn status(store: &PrivacyDataStore) -> Option<ImportStatus> {
 #[must_use]
 pub fn is_open(status: &ImportStatus) -> bool {
     ImportPhase::OPEN.contains(&status.phase)
+}
+
+/// Returns the next whole second if an import has opened the store.
+#[must_use]
+pub fn opening_time(store: &PrivacyDataStore, now: Timestamp) -> Option<MicroTime> {
+    status(store).filter(is_open)?;
+    Timestamp::from_second(now.as_second() + 1)
+        .ok()
+        .map(MicroTime)
 }
 
 #[must_use]

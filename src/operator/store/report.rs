@@ -69,6 +69,9 @@ pub fn build_status(
         refused_image: draft.refused_image.clone(),
         system_identifier: draft.system_identifier.clone(),
         restore_id: draft.restore_id.clone(),
+        imported_at: old
+            .imported_at
+            .or_else(|| super::import::opening_time(store, now)),
         instances: draft.instances.clone(),
         // Owned by the instances.
         elsewhere: Vec::new(),

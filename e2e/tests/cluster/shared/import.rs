@@ -65,8 +65,9 @@ async fn import_is_canceled_by_deletion_and_completed_by_cutover() -> Result<()>
         .wait_for_condition("new", "Imported", "True", "Completed")
         .await?;
     scope.patch("new", removal).await?;
-    scope.wait_for_ready("new").await?;
-    scope.start_client("client", "us-west", "new").await?;
+    let store = scope.wait_for_ready("new").await?;
+    ensure!(store.data["status"]["importedAt"].is_string());
+    scope.start_client("client", "us-west-2", "new").await?;
     assert_eq!(
         scope
             .client_sql(

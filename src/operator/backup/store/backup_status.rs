@@ -136,6 +136,31 @@ pub fn fill_from_inventory(status: &mut BackupStatus, inventory: &BackupInventor
     status.latest = latest.map(|(earliest, end)| ceil_to_second(end.max(earliest)));
 }
 
+/// Removes the time of the store's import from the recovery window, because a restore refuses it.
+pub fn exclude_import(status: &mut BackupStatus, store: &PrivacyDataStore) {
+    let imported_at = store.status.as_ref().and_then(|s| s.imported_at.clone());
+    if imported_at.is_none() && store.spec.import.is_none() {
+        return;
+    }
+    // Earlier ranges belong to a former store of the same name.
+    let created_at = store.metadata.creation_timestamp.as_ref().map(|at| at.0);
+    status.spans.retain_mut(|span| match &imported_at {
+        Some(at) if span.to >= *at => {
+            span.from.0 = span.from.0.max(at.0);
+            true
+        }
+        _ => Some(span.to.0) < created_at,
+    });
+    status.earliest = status
+        .earliest
+        .take()
+        .zip(imported_at)
+        .map(|(from, at)| from.max(at));
+    status
+        .latest
+        .take_if(|to| status.earliest.as_ref().is_none_or(|from| *to < *from));
+}
+
 /// Writes the fields if they changed. A store that was deleted or replaced is not an error.
 pub async fn write(
     ctx: &Context,
@@ -190,6 +215,25 @@ mod tests {
             let mut status = BackupStatus::default();
             fill_from_inventory(&mut status, &inventory);
             assert_eq!(status.latest, Some(MicroTime(latest)));
+        }
+    }
+
+    #[test]
+    fn recovery_window_starts_at_the_cutover() {
+        let at = |hour: u32| format!("2026-11-22T0{hour}:00:00.000000Z");
+        let window = |from| json!({"earliest": at(from), "latest": at(5), "spans": [{"from": at(from), "to": at(5)}]});
+        for (imported_at, expected) in [
+            (None, json!({})),
+            (Some(1), window(2)),
+            (Some(3), window(3)),
+            (Some(6), json!({"earliest": at(6)})),
+        ] {
+            let store = json!({"metadata": {}, "status": {"importedAt": imported_at.map(at)}, "spec": {
+    "residencyPolicyRef": {"name": "p"}, "placement": [], "storage": {"size": "1Gi"},
+    "import": {"uriFrom": {"secretKeyRef": {"name": "s", "key": "uri"}}}}});
+            let mut status = serde_json::from_value(window(2)).unwrap();
+            exclude_import(&mut status, &serde_json::from_value(store).unwrap());
+            assert_eq!(json!(status), expected);
         }
     }
 

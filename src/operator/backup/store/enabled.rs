@@ -84,6 +84,7 @@ impl EnabledBackups<'_> {
         let inventory = observed.catalog.inventory.as_ref();
         if let Some(inventory) = inventory {
             backup_status::fill_from_inventory(&mut status, inventory);
+            backup_status::exclude_import(&mut status, store);
         }
         let proposal = observed.propose(&status);
         let (leads, agreed) = Box::pin(self.commit(&observed, &proposal, &workflows)).await?;

@@ -5,7 +5,7 @@ use kube::ResourceExt;
 use serde_json::{Value, from_value, json};
 
 use super::world::{World, sample_world};
-use domicile_api::conditions::READY;
+use domicile_api::conditions::{HARDENED, READY};
 
 fn set_spec(world: &mut World, field: &str, value: Value) {
     world.update_store(|store| {
@@ -72,4 +72,15 @@ fn custom_labels_change_without_a_restart_and_spare_other_labels() {
         [Some("b"), None, Some("yes")]
     );
     assert_eq!(pod_uids(&world), before);
+}
+
+#[test]
+fn mistyped_name_in_a_restricting_hba_rule_is_reported() {
+    let mut world = sample_world();
+    set_spec(
+        &mut world,
+        "postgres",
+        json!({"hba": [{"roles": ["read_only"], "method": "Reject"}]}),
+    );
+    assert!(world.condition(HARDENED).2.contains("restricts read_only"));
 }
