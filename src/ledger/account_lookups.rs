@@ -288,6 +288,7 @@ impl<'a> PendingResolution<'a> {
             "lease": self.step.lease.0,
         "evidence": decision.summary.to_evidence(),
             "contradicted": decision.summary.contradictory,
+            "resolver_changed": decision.has_unconfirmed_id,
             "identifiers": encode_bytea(keyring.encrypt_json(&self.key, IDENTIFIERS_PURPOSE, &decision.identifiers)?),
             "names": Vec::from_iter(identifiers().map(|(name, _)| name)),
             "hashes": encode_bytea(Vec::from_iter(identifiers().flat_map(|(name, value)| keyring.hash(name, value)))),

@@ -159,7 +159,7 @@ BEGIN
         SELECT * FROM jsonb_to_recordset(results) AS reported (
             request uuid, lane integer, lease uuid, evidence jsonb, identifiers bytea, names text[], hashes bytea,
             search_hashes bytea[], folded_hashes bytea[], shared_hashes bytea[], candidates bytea, selected_accounts integer[],
-            contradicted boolean, replaced_hashes bytea[])
+            contradicted boolean, resolver_changed boolean, replaced_hashes bytea[])
     LOOP
         UPDATE ledger.step s
         SET state = 'done', outcome = 'applied', lease = NULL, worker = NULL, due_at = NULL, finished_at = now(),
@@ -175,9 +175,7 @@ BEGIN
         SET submitted_identifiers = coalesce(r.submitted_identifiers, r.ciphertext), ciphertext = result.identifiers, names = result.names,
             folded_hashes = nullif(ARRAY(SELECT unnest(r.folded_hashes || result.folded_hashes) EXCEPT SELECT unnest(result.replaced_hashes)), '{}'),
             hashes = result.hashes, candidates = result.candidates, selected_accounts = result.selected_accounts,
-            contradicted = result.contradicted,
-            -- The new system may issue a candidate's ID at any later time, so only a selection by staff ends the checks.
-            resolver_changed = r.resolver_changed AND NOT result.evidence ? 'awaitsSelection',
+            contradicted = result.contradicted, resolver_changed = coalesce(result.resolver_changed, false),
             state = CASE WHEN result.evidence ? 'awaitsSelection' THEN 'awaiting-approval' ELSE r.state END
         WHERE r.id = result.request;
         INSERT INTO ledger.subject_index (request, search_hash)

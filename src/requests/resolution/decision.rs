@@ -51,6 +51,8 @@ pub struct Decision {
     pub selection: Option<Vec<i32>>,
     /// Whether the address also matches an account that the request does not apply to.
     pub is_shared: bool,
+    /// Whether a candidate from another server has no account here, so that its ID may yet be issued again.
+    pub has_unconfirmed_id: bool,
     /// The targets that use none of `identifiers`.
     pub unresolved_targets: Vec<String>,
     pub summary: ResolutionSummary,
@@ -79,6 +81,10 @@ impl Lookup<'_> {
             && (!candidates.is_empty() || earlier_deletion.is_some() || needs_review);
         let mut decision = Decision {
             identifiers: self.submitted.clone(),
+            has_unconfirmed_id: self.resolver_changed
+                && candidates.iter().any(|c| {
+                    !self.contains(&self.found.named, c) && !self.contains(&self.found.matches, c)
+                }),
             summary: ResolutionSummary {
                 found: !candidates.is_empty(),
                 accounts: candidates.len(),
@@ -167,7 +173,29 @@ impl Lookup<'_> {
                     .all(|name| share_value(c, account, name))
             })
         };
-        !self.found.named.iter().all(is_unchanged)
+        // Staff have seen these accounts as they are, even if they lack an address or differ between copies.
+        let is_candidate = |account: &&Identifiers| {
+            earlier.iter().any(|c| {
+                self.key(c) == self.key(account)
+                    && self
+                        .resolution
+                        .columns
+                        .values()
+                        .all(|name| c.values(name) == account.values(name))
+            })
+        };
+        let reviewed = Vec::from_iter(
+            self.found
+                .named
+                .iter()
+                .filter(|a| self.was_contradictory && is_candidate(a))
+                .cloned(),
+        );
+        !self
+            .found
+            .named
+            .iter()
+            .all(|a| is_unchanged(a) || self.contains(&reviewed, a))
             || !self.found.matches.iter().all(|m| self.contains(earlier, m))
     }
 
@@ -462,6 +490,49 @@ mod tests {
             age: Duration::ZERO,
         }
         .decide()
+    }
+
+    #[test]
+    fn id_from_another_server_is_checked_until_an_account_confirms_it() {
+        let resolution =
+            from_value(json!({"target": "db", "where": {"e": "email"}, "yields": {"id": "i"}}))
+                .unwrap();
+        let (own, without_address) = (json!({"id": "7", "email": "a"}), json!({"id": "9"}));
+        for (named, expected) in [
+            (json!([without_address]), (true, false)),
+            (json!([without_address, own]), (false, false)),
+            (
+                json!([without_address, {"id": "7", "email": "b"}]),
+                (false, true),
+            ),
+        ] {
+            let decision = Lookup {
+                resolution: &resolution,
+                targets: &[],
+                kind: PrivacyRequestKind::Deletion,
+                restricts_processing: false,
+                earlier_deletion: None,
+                submitted: from_value(json!({"email": "a"})).unwrap(),
+                found: &FoundAccounts {
+                    named: from_value(named).unwrap(),
+                    ..FoundAccounts::default()
+                },
+                earlier_candidates: from_value(json!([own, without_address])).unwrap(),
+                selection: Some(vec![1]),
+                was_shared: false,
+                was_contradictory: true,
+                resolver_changed: true,
+                age: Duration::ZERO,
+            }
+            .decide();
+            assert_eq!(
+                (
+                    decision.has_unconfirmed_id,
+                    decision.summary.awaits_selection
+                ),
+                expected
+            );
+        }
     }
 
     fn yielding_two() -> Value {
