@@ -73,6 +73,8 @@ struct BatchProbe {
     /// The days within which the store rewrites large tables, if it does.
     rewrite_days: Option<u32>,
     logs_statements: bool,
+    /// Whether the server belongs to a store, even if the target has a URL.
+    is_in_store: bool,
     /// Whether data remains, for each batch position.
     present: Vec<bool>,
 }
@@ -174,6 +176,7 @@ impl PostgreSqlConnector {
                 .try_get::<_, Option<&str>>(9)
                 .map_err(to_error)?
                 == Some("on"),
+            is_in_store: server_state.try_get(10).map_err(to_error)?,
             present,
         })
     }
@@ -334,6 +337,13 @@ impl PostgreSqlConnector {
             if declared_days.is_none() {
                 let message = "the default residue period is assumed, because the target does not set residueDays";
                 evidence.record(Fact::DefaultResidue(message.into()));
+                if probe.is_in_store {
+                    // A store cleans only the tables of `storeRef` targets, and nobody has declared to clean these.
+                    evidence.record_names(
+                        Fact::FreeSpaceResidue,
+                        BTreeSet::from_iter(self.rules.iter().map(|rule| &rule.table)),
+                    );
+                }
             }
             declared_days.unwrap_or(EXTERNAL_RESIDUE_DAYS)
         };
@@ -346,10 +356,13 @@ impl PostgreSqlConnector {
             .rewrite_days
             .filter(|_| matches!(self.source, ConnectionSource::Store { .. }));
         evidence.extend(rewrite_days.map(Fact::RewriteDays));
-        // Until the rewrite, base backups copy the free space of the tables.
+        // Until the store or the user rewrites them, base backups copy the free space of the tables.
         let (days, delay) = (
             days.max(rewrite_days.unwrap_or(0)),
-            rewrite_days.unwrap_or(0),
+            rewrite_days
+                .or(declared_days
+                    .filter(|_| !matches!(self.source, ConnectionSource::Store { .. })))
+                .unwrap_or(0),
         );
         let days = match probe
             .backup_residue_days
@@ -423,6 +436,7 @@ mod tests {
             backups_suspended: false,
             rewrite_days: None,
             logs_statements: false,
+            is_in_store: false,
             present: Vec::new(),
         };
         let erased = |system: &str, lsn: &str| {

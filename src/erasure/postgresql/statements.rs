@@ -159,7 +159,8 @@ macro_rules! wal_statements {
                  pg_catalog.current_setting('domicile.backups_gone_after_days', true), \
                  COALESCE(pg_catalog.current_setting('domicile.backups_rest', true), '') OPERATOR(pg_catalog.<>) '', \
                  pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::pg_catalog.text, \
-                 pg_catalog.current_setting('domicile.rewrite_days', true), pg_catalog.current_setting('domicile.statement_logging', true) \
+                 pg_catalog.current_setting('domicile.rewrite_days', true), pg_catalog.current_setting('domicile.statement_logging', true), \
+                 pg_catalog.current_setting('domicile.configuration', true) IS NOT NULL \
                  FROM pg_catalog.pg_control_system() AS s"
             ),
         }

@@ -472,6 +472,7 @@ async fn evidence_states_table_rewrites_and_statement_logs() {
         "backups_gone_after_days = 16",
         "rewrite_days = 10",
         "statement_logging = on",
+        "configuration = 1",
     ] {
         fixture
             .server
@@ -490,6 +491,36 @@ async fn evidence_states_table_rewrites_and_statement_logs() {
     assert_eq!(residue_days, 26);
     assert_eq!(proof.get("tablesRewrittenWithinDays"), Some(&10.into()));
     assert!(proof.contains_key("mayStayInLogs"), "{proof:?}");
+
+    let role_sql = format!(
+        "CREATE ROLE plain LOGIN PASSWORD 'x'; {}",
+        GRANTS_TEMPLATE.replace("ROLE", "plain")
+    );
+    fixture.server.execute(&role_sql).await;
+    let dir = temp_dir();
+    write_url(
+        dir.path(),
+        "shop",
+        &format!(
+            "postgresql://plain:x@{}:{PORT}/app?sslmode=disable",
+            fixture.server.address
+        ),
+    );
+    let by_url = build_connector(
+        &target("shop", None, rules()),
+        Path::new("/"),
+        dir.path(),
+        "unused",
+        TEST_LIMITS,
+    )
+    .unwrap();
+    let presences = probe(&*by_url, &subjects, &evidence).await.unwrap();
+    let (proof, _) = expect_absent(&presences[0]);
+    assert!(
+        proof.contains_key("mayStayInFreeSpaceOf")
+            && !proof.contains_key("tablesRewrittenWithinDays"),
+        "{proof:?}"
+    );
 }
 
 #[tokio::test]
