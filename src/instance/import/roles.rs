@@ -166,9 +166,16 @@ impl<'a> ImportPlan<'a> {
 
     /// Returns whether the application could have made a setting itself, and it weakens no guarantee.
     pub fn keeps_setting(self, Setting { role, name, value }: &Setting) -> bool {
-        // A read-only role must not become writable.
+        // A read-only role must not become writable, nor make the application read-only.
         if name == "default_transaction_read_only" {
-            return role.is_some() && ["on", "true", "yes", "1"].contains(&&*value.to_lowercase());
+            let name = role.as_ref().and_then(|role| self.map_role(role));
+            return name != Some(&self.request.spec.database.owner)
+                && self
+                    .roles()
+                    .filter(|(other, _)| Some(*other) == name)
+                    .count()
+                    == 1
+                && ["on", "true", "yes", "1"].contains(&&*value.to_lowercase());
         }
         let is_custom = name
             .split_once('.')

@@ -95,7 +95,7 @@ pub async fn poll_and_clean(
         tracker.has_rewrite_space = tables.iter().all(|table| headroom.fits(table.bytes));
     }
     tracker.observe(&tables, erasure_count, xid_horizon, Instant::now());
-    sync_rewrite_schedule(tracker, &tables, socket, &desired.database).await?;
+    let sync_result = sync_rewrite_schedule(tracker, &tables, socket, &desired.database).await;
     // Do this before the jobs below rebuild more statistics.
     clean_statistics(client, socket, tracker, poll_interval).await?;
     let mut rewritten_bytes = 0;
@@ -135,7 +135,7 @@ pub async fn poll_and_clean(
             long_jobs.push(job);
         }
     }
-    reset_result.map(|()| long_jobs)
+    reset_result.and(sync_result).map(|()| long_jobs)
 }
 
 /// Keeps the schedule in a replicated table, so that no restart or failover hides a missed rewrite.

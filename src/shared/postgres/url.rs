@@ -47,11 +47,9 @@ pub(super) fn parse_url(url: &str, has_ca: bool) -> Result<Config, UrlError> {
         return Err(UrlError::Scheme);
     }
     // After an unescaped `@`, the rest of the password would become the host, which errors name.
-    let after_second_at = url
-        .split('?')
-        .next()
-        .and_then(|base| base.splitn(3, '@').nth(2));
-    if after_second_at.is_some_and(|rest| rest.contains(['/', ':', '.'])) {
+    let parts = Vec::from_iter(url.split('?').next().unwrap_or_default().splitn(3, '@'));
+    if matches!(parts[..], [_, between, rest] if !between.contains('/') || rest.contains(['/', ':', '.']))
+    {
         return Err(UrlError::Syntax);
     }
     Config::from_str(&normalize_url(url, has_ca)?).map_err(|_| UrlError::Syntax)
@@ -125,9 +123,9 @@ mod tests {
 
     #[test]
     fn no_part_of_a_password_becomes_the_host() {
-        for password in ["p@ss/w", "p@ss"] {
+        for rest in ["p@ss/w@db/shop", "p@ss@db"] {
             assert_eq!(
-                parse_url(&format!("postgresql://app:{password}@db/shop"), false).err(),
+                parse_url(&format!("postgresql://app:{rest}"), false).err(),
                 Some(UrlError::Syntax)
             );
         }
