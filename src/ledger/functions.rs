@@ -78,7 +78,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (51, "79a84e75f50667ac");
+    const VERSION_AND_DIGEST: (i32, &str) = (52, "62b2b427b2c42d4d");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES.iter().copied());

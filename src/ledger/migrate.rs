@@ -85,6 +85,7 @@ const MIGRATIONS: &[Migration] = &[
     (49, "data_map", include_str!("migrations/0049_data_map.sql")),
     (50, "content_scans", include_str!("migrations/0050_content_scans.sql")),
     (51, "reissued_ids", ""),
+    (52, "complete_retirement", ""),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

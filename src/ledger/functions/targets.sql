@@ -188,19 +188,18 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
 $$;
 
 -- Ends as `retired` the unfinished steps of up to `max_rows` requests that wait for a removed target or operation, on
--- behalf of `actor`, and advances the requests. Returns their number, or -1 if the workflow still has the target with
--- all of its operations, or no target list has been published yet.
+-- behalf of `actor`, and advances the requests. Returns their number. If there are none, returns -1 while the published
+-- workflow has the target, whose other steps may be pending, or no target list has been published yet.
 CREATE OR REPLACE FUNCTION gateway.retire(target_name text, reason text, actor text, max_rows integer) RETURNS integer
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 DECLARE
+    -- Read first, so that a removal in between cannot make an incomplete list of queues look complete.
+    is_removed boolean := ledger.is_retired_target(target_name);
     retired_queues integer[] := ARRAY(SELECT q.id FROM ledger.queue q WHERE q.target = target_name AND ledger.is_retired_queue(q));
     request_ids uuid[];
 BEGIN
     PERFORM ledger.require_quorum_commit();
-    IF retired_queues = '{}' AND NOT ledger.is_retired_target(target_name) THEN
-        RETURN -1;
-    END IF;
     -- One branch for each partial index.
     SELECT array_agg(pending.request) INTO request_ids FROM (
         SELECT s.request FROM ledger.step s WHERE s.queue = ANY (retired_queues) AND s.state = 'ready'
@@ -208,7 +207,7 @@ BEGIN
         UNION SELECT s.request FROM ledger.step s WHERE s.queue = ANY (retired_queues) AND s.state = 'parked'
         LIMIT max_rows) pending;
     IF request_ids IS NULL THEN
-        RETURN 0;
+        RETURN CASE WHEN is_removed THEN 0 ELSE -1 END;
     END IF;
     PERFORM FROM ledger.request WHERE id = ANY (request_ids) ORDER BY id FOR UPDATE;
     PERFORM ledger.retire_steps(request_ids, retired_queues, reason, actor);

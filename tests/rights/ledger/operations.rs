@@ -220,6 +220,7 @@ async fn opt_out_has_steps_only_at_targets_with_rule_for_its_purposes() {
             .await
             .unwrap();
         assert_eq!(retire().await, Ok(Some(1)));
+        assert_eq!(retire().await, Ok(None), "an erasure is still pending");
         assert_eq!(fixture.state(id).await, RequestState::InReview);
         assert_eq!(claim_steps(&fixture.worker, "a", 10).await.len(), 1);
     })
