@@ -351,6 +351,25 @@ async fn outdated_source_and_unfinished_copy_never_become_a_store() {
     let _node = second.start(1);
     assert!(second.wait_for_phase(Blocked).await.blockers[0].contains("already been cut over"));
     source.sql("app", "SELECT").await.unwrap_err();
+
+    source
+        .admin(
+            "SET ROLE app; CREATE SEQUENCE roomy MAXVALUE 1001; CREATE SEQUENCE tight MAXVALUE 101",
+        )
+        .await;
+    source
+        .sql(
+            "importer",
+            "CALL domicile_import.cancel(force => true, skipped_ids => 500)",
+        )
+        .await
+        .unwrap();
+    assert_eq!(
+        source
+            .admin("SELECT nextval('roomy') || ' ' || nextval('tight')")
+            .await,
+        "502 12"
+    );
 }
 
 #[tokio::test]

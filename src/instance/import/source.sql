@@ -44,19 +44,28 @@ DECLARE
     s pg_sequence;
     last numeric;
     remaining numeric;
+    wanted CONSTANT bigint := coalesce(count, 10000000);
+    skipped bigint;
 BEGIN
+    IF count < 0 THEN
+        RAISE 'skipped_ids must not be negative';
+    END IF;
     FOR s IN SELECT q.* FROM pg_sequence q JOIN pg_class c ON c.oid = seqrelid WHERE NOT seqcycle AND relpersistence <> 't' LOOP
         BEGIN
             last := nextval(s.seqrelid);
             remaining := div(CASE WHEN s.seqincrement > 0 THEN s.seqmax ELSE s.seqmin END - last, s.seqincrement);
-            PERFORM setval(s.seqrelid, (last + s.seqincrement * least(count, div(remaining, 10)))::bigint);
+            skipped := CASE WHEN count < remaining THEN count ELSE least(wanted, div(remaining, 10)) END;
+            PERFORM setval(s.seqrelid, (last + s.seqincrement::numeric * skipped)::bigint);
+            IF skipped < wanted THEN
+                RAISE sequence_generator_limit_exceeded USING MESSAGE = format('sequence %s skipped only %s values', s.seqrelid::regclass, skipped);
+            END IF;
         EXCEPTION WHEN insufficient_privilege OR sequence_generator_limit_exceeded THEN
             RAISE WARNING '%: advance it beyond the store''s last value before applications reconnect', SQLERRM;
         END;
     END LOOP;
 END $$;
 
-CREATE PROCEDURE domicile_import.cancel(force boolean = false, skipped_ids bigint = 10000000)
+CREATE PROCEDURE domicile_import.cancel(force boolean = false, skipped_ids bigint = NULL)
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 BEGIN
     -- The lock makes this wait for a fence that is about to commit.
