@@ -117,11 +117,9 @@ impl HoldsCommand {
                     "reviewBy": args.review_by, "incomplete": args.incomplete,
                 });
                 let response = session.post("/v1/holds", &body).await?;
-                anyhow::ensure!(
-                    !response.status().is_server_error(),
-                    "the gateway responded with {}, so the hold may not have been placed: run `kubectl domicile holds list`, and place it again if it is missing",
-                    response.status()
-                );
+                if response.status().is_server_error() {
+                    return require_success(response).await.map(drop).context("the hold may not have been placed: run `kubectl domicile holds list`, and place it again if it is missing");
+                }
                 response
             }
             Self::Show(args) => {
