@@ -531,6 +531,20 @@ pub async fn merge_patch(
     Ok(())
 }
 
+/// Applies a merge patch to a Secret by replacing it, because the operator may not patch Secrets.
+pub async fn merge_into_secret(
+    action: &'static str,
+    api: &Api<DynamicObject>,
+    name: &str,
+    patch: Value,
+) -> anyhow::Result<()> {
+    let mut secret = serde_json::to_value(call_api(action, api.get(name)).await?)?;
+    json_patch::merge(&mut secret, &patch);
+    let secret = serde_json::from_value(secret)?;
+    call_api(action, api.replace(name, &PostParams::default(), &secret)).await?;
+    Ok(())
+}
+
 /// Ignores the failure of a write to an object that was deleted or changed since it was read.
 pub fn ignore_stale<T>(result: anyhow::Result<T>) -> anyhow::Result<()> {
     match result {

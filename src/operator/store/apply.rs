@@ -24,7 +24,7 @@ use crate::common::context::{Context, call_api, format_error};
 use crate::common::manifests::hash;
 use crate::common::owned_objects::{
     EVENT_ACTION, EVENT_REPORTER, OwnedObjects, ignore_stale, is_already_exists, is_invalid,
-    is_not_found, merge_patch, truncate_note,
+    is_not_found, merge_into_secret, merge_patch, truncate_note,
 };
 use domicile_api::conditions::{event_reasons, reasons};
 use domicile_api::{PrivacyDataStore, labels, names};
@@ -306,19 +306,12 @@ impl StepExecutor<'_> {
         metadata: &Value,
     ) -> anyhow::Result<()> {
         let (api, patch) = (self.api(object), json!({ "metadata": metadata }));
-        let update = async {
-            if object != ObjectKind::Secret {
-                return api
-                    .patch(name, &PatchParams::default(), &Patch::Merge(patch))
-                    .await;
-            }
-            // The operator may update Secrets, but may not patch them.
-            let mut secret = json!(api.get(name).await?);
-            json_patch::merge(&mut secret, &patch);
-            let secret = serde_json::from_value(secret).map_err(kube::Error::SerdeError)?;
-            api.replace(name, &PostParams::default(), &secret).await
+        let action = "update the labels and annotations";
+        let result = match object {
+            ObjectKind::Secret => merge_into_secret(action, &api, name, patch).await,
+            _ => merge_patch(action, &api, name, patch).await,
         };
-        match call_api("update the labels and annotations", Box::pin(update)).await {
+        match result {
             // An earlier step may have deleted the object.
             Err(error) if !is_not_found(&error) => Err(error),
             _ => Ok(()),

@@ -2,14 +2,16 @@
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use kube::api::{ApiResource, DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
+use kube::api::{ApiResource, DeleteParams, DynamicObject};
 use kube::core::PartialObjectMetaExt;
 use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
 
 use super::{OwnerIdentity, OwnershipStep};
 use crate::common::context::{Context, call_api};
-use crate::common::owned_objects::{OwnedObjects, delete_with, is_conflict, is_not_found};
+use crate::common::owned_objects::{
+    OwnedObjects, delete_with, ignore_stale, merge_into_secret, merge_patch,
+};
 use crate::common::work_queue::ObjectKey;
 use domicile_api::labels;
 
@@ -112,7 +114,7 @@ impl OwnedObjects<'_> {
         let is_adoptable = |object: &DynamicObject| {
             object.uid().as_deref() == Some(uid) && !owner.has_foreign_controller(&object.metadata)
         };
-        let Some(mut object) = found.filter(is_adoptable) else {
+        let Some(object) = found.filter(is_adoptable) else {
             return Ok(());
         };
         // The object may have no owner because the owner has just been deleted with orphan
@@ -122,20 +124,11 @@ impl OwnedObjects<'_> {
         }
         let references = self.references_for(&object.metadata).await?;
         let action = "update the owner references";
-        // The operator may update Secrets, but may not patch them.
-        let result = if resource.kind == "Secret" {
-            object.metadata.owner_references = Some(references);
-            call_api(action, api.replace(name, &PostParams::default(), &object)).await
-        } else {
-            let patch = Patch::Merge(json!({ "metadata": {
-                "resourceVersion": object.resource_version(), "ownerReferences": references,
-            } }));
-            call_api(action, api.patch(name, &PatchParams::default(), &patch)).await
-        };
-        match result {
-            Err(error) if !is_not_found(&error) && !is_conflict(&error) => Err(error),
-            _ => Ok(()),
-        }
+        let patch = json!({ "metadata": { "resourceVersion": object.resource_version(), "ownerReferences": references } });
+        ignore_stale(match resource.kind.as_str() {
+            "Secret" => merge_into_secret(action, &api, name, patch).await,
+            _ => merge_patch(action, &api, name, patch).await,
+        })
     }
 
     async fn delete_anchor(&self, uid: &str, orphan: bool) -> anyhow::Result<()> {
