@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tokio_postgres::Client;
-use tokio_postgres::error::SqlState;
 use tracing::info;
 
 use super::cleanup::{clean_statistics, clean_table};
@@ -146,6 +145,7 @@ async fn sync_rewrite_schedule(
     database: &str,
 ) -> anyhow::Result<()> {
     const CREATE_SQL: &str = "CREATE TABLE IF NOT EXISTS public.domicile_rewrites (database text PRIMARY KEY, schedule jsonb)";
+    const EXISTS_SQL: &str = "SELECT WHERE to_regclass('public.domicile_rewrites') IS NOT NULL";
     const READ_SQL: &str = "SELECT coalesce((SELECT schedule FROM public.domicile_rewrites WHERE database = $1), '{}')";
     const WRITE_SQL: &str = "INSERT INTO public.domicile_rewrites VALUES ($1, $2) ON CONFLICT (database) DO UPDATE SET schedule = $2";
     let schedule = tracker.rewrite_schedule();
@@ -155,10 +155,16 @@ async fn sync_rewrite_schedule(
     let connection = connect(socket, "postgres").await?;
     let client = &connection.client;
     if tracker.saved_schedule.is_none() {
-        let saved = match client.query_one(READ_SQL, &[&database]).await {
-            Err(e) if e.code() == Some(&SqlState::UNDEFINED_TABLE) => RewriteSchedule::new(),
-            row => serde_json::from_value(row.map_err(|e| redact_error(&e))?.try_get(0)?)?,
-        };
+        let mut saved = RewriteSchedule::new();
+        if client
+            .query_opt(EXISTS_SQL, &[])
+            .await
+            .map_err(|e| redact_error(&e))?
+            .is_some()
+        {
+            let row = client.query_one(READ_SQL, &[&database]).await;
+            saved = serde_json::from_value(row.map_err(|e| redact_error(&e))?.try_get(0)?)?;
+        }
         tracker.resume_rewrites(tables, saved);
     } else {
         execute(client, CREATE_SQL).await?;
