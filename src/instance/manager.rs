@@ -25,6 +25,7 @@
 
 mod apply;
 mod archiver;
+mod configuration;
 mod import;
 mod job;
 mod lifecycle;

@@ -104,7 +104,7 @@ impl Manager {
         let instances = store.and_then(|store| store.status.as_ref());
         let fingerprint = self.parameters.loaded_fingerprint();
         !self.raised_parameters().is_empty()
-            && self.maintenance.conf_loaded
+            && self.maintenance.conf.is_loaded
             && !self.needs_restart()
             && self.parameters.allows_decrease()
             && status.drills.is_empty()
