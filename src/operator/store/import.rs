@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 
 use super::recorded_status::instance_status;
 use super::step::Step;
-use crate::backup::store::backup_status::ceil_to_second;
 use domicile_api::conditions::{ConditionDraft, IMPORTED, reasons};
 use domicile_api::privacy_data_store::{ImportPhase, ImportStatus};
 use domicile_api::{PrivacyDataStore, names};
@@ -63,7 +62,10 @@ pub fn is_open(status: &ImportStatus) -> bool {
 /// Returns the next whole second if an import has opened the store.
 #[must_use]
 pub fn opening_time(store: &PrivacyDataStore, now: Timestamp) -> Option<MicroTime> {
-    status(store).filter(is_open).map(|_| ceil_to_second(now))
+    status(store).filter(is_open)?;
+    Timestamp::from_second(now.as_second() + 1)
+        .ok()
+        .map(MicroTime)
 }
 
 #[must_use]
