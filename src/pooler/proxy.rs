@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
-use tokio::sync::watch;
+use tokio::sync::{RwLock, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
@@ -43,8 +43,31 @@ const WARN_INTERVAL: Duration = Duration::from_secs(10);
 /// The length field and the request code that precede the key in a `CancelRequest`.
 const CANCEL_HEADER_BYTES: usize = 8;
 
-/// The filter of each open session, by its cancel key.
-type Sessions = Mutex<HashMap<Vec<u8>, Arc<Mutex<TerminationFilter>>>>;
+/// The open sessions, by their cancel keys.
+type Sessions = Mutex<HashMap<Vec<u8>, Arc<SessionState>>>;
+
+#[derive(Default)]
+struct SessionState {
+    filter: Mutex<TerminationFilter>,
+    /// Read-locked while a cancel request is being delivered.
+    cancel_gate: RwLock<()>,
+}
+
+impl SessionState {
+    /// Runs the `delivery` of a cancel request, and records it in the filter.
+    async fn cancel(&self, delivery: impl Future<Output = anyhow::Result<()>>) {
+        let _gate = self.cancel_gate.read().await;
+        lock(&self.filter).commits.begin_cancel();
+        match delivery.await {
+            Ok(()) => lock(&self.filter).commits.finish_cancel(),
+            // The request stays in flight, because it may still arrive.
+            Err(e) => debug!(
+                error = format!("{e:#}"),
+                "failed to forward a cancel request to the primary"
+            ),
+        }
+    }
+}
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -94,7 +117,12 @@ async fn proxy_connection(
             if let Some(primary) = primary
                 && let Some(server) = connect(primary).await
             {
-                forward_cancel(&authenticator, server, &packet, &sessions).await;
+                let key = packet.get(CANCEL_HEADER_BYTES..).unwrap_or_default();
+                // The statement of a closed session may still be running.
+                let state = lock(&sessions).get(key).cloned().unwrap_or_default();
+                state
+                    .cancel(Box::pin(authenticator.forward_cancel(server, &packet)))
+                    .await;
             }
             return;
         }
@@ -130,35 +158,14 @@ async fn proxy_connection(
         return;
     }
     let (mut server_reader, mut server_writer) = split(stream);
-    let filter = Arc::default();
-    lock(&sessions).insert(cancel_key.clone(), Arc::clone(&filter));
+    let state = Arc::<SessionState>::default();
+    lock(&sessions).insert(cancel_key.clone(), Arc::clone(&state));
     tokio::select! {
-        _ = forward_requests(&mut client_reader, &mut server_writer, &filter) => {}
-        () = forward_responses(&mut server_reader, &mut client_writer, &filter) => {}
+        _ = forward_requests(&mut client_reader, &mut server_writer, &state) => {}
+        () = forward_responses(&mut server_reader, &mut client_writer, &state.filter) => {}
         _ = route.wait_for(|route| route.primary != Some(primary_addr)) => {}
     }
     lock(&sessions).remove(cancel_key);
-}
-
-/// Forwards a cancel request, and records it in the filter of its session.
-async fn forward_cancel(
-    authenticator: &Authenticator,
-    server: TcpStream,
-    packet: &[u8],
-    sessions: &Sessions,
-) {
-    let key = packet.get(CANCEL_HEADER_BYTES..).unwrap_or_default();
-    // The statement of a closed session may still be running.
-    let filter = lock(sessions).get(key).cloned().unwrap_or_default();
-    lock(&filter).commits.begin_cancel();
-    match authenticator.forward_cancel(server, packet).await {
-        Ok(()) => lock(&filter).commits.finish_cancel(),
-        // The request stays in flight, because it may still arrive.
-        Err(e) => debug!(
-            error = format!("{e:#}"),
-            "failed to forward a cancel request to the primary"
-        ),
-    }
 }
 
 /// Logs in to the primary, retrying transient failures, and returns the session and the primary's
@@ -237,11 +244,14 @@ async fn while_primary<T>(
     }
 }
 
-/// Forwards PgBouncer's requests to PostgreSQL, and records them in `filter`.
+/// Forwards PgBouncer's requests to PostgreSQL, and records them in the filter.
 async fn forward_requests(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
-    filter: &Mutex<TerminationFilter>,
+    SessionState {
+        filter,
+        cancel_gate,
+    }: &SessionState,
 ) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
@@ -250,6 +260,9 @@ async fn forward_requests(
             return Ok(());
         }
         let request = buffer.get(..length).unwrap_or_default();
+        // PostgreSQL can abort a statement before it acknowledges the cancel request. The result of a
+        // query that is sent in between would have to be withheld.
+        drop(cancel_gate.write().await);
         lock(filter).record_requests(request);
         // PgBouncer writes the reset query in one piece, and sends nothing more until it has the
         // response.
@@ -387,6 +400,22 @@ mod tests {
         assert!(timeout(RETRY_DELAY, &mut attempt).await.is_err());
         route_tx.send_modify(|route| route.primary = Some(new));
         assert_eq!(timeout(RETRY_DELAY, attempt).await, Ok(None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn query_after_cancel_succeeds_despite_late_acknowledgment() {
+        const QUERY: &[u8] = b"Q\0\0\0\x0bCOMMIT\0";
+        let (state, mut query, mut forwarded) = (SessionState::default(), QUERY, Vec::new());
+        let cancel = state.cancel(async {
+            sleep(RETRY_DELAY).await;
+            Ok(())
+        });
+        let ((), result) =
+            tokio::join!(cancel, forward_requests(&mut query, &mut forwarded, &state));
+        result.unwrap();
+        assert_eq!(forwarded, QUERY);
+        let verdict = lock(&state.filter).inspect(b"C\0\0\0\x0bCOMMIT\0Z\0\0\0\x05I");
+        assert_eq!(verdict, Verdict::Forward);
     }
 
     /// Until PgBouncer sees the close, it assigns the session to clients, which then get an error.
