@@ -520,28 +520,22 @@ pub fn is_conflict(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref::<kube::Error>(), Some(kube::Error::Api(status)) if status.is_conflict())
 }
 
+/// Applies a merge patch. A Secret is read and replaced, because the operator may not patch Secrets.
 pub async fn merge_patch(
     action: &'static str,
     api: &Api<DynamicObject>,
     name: &str,
     patch: Value,
 ) -> anyhow::Result<()> {
-    let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
-    call_api(action, api.patch(name, &params, &patch)).await?;
-    Ok(())
-}
-
-/// Applies a merge patch to a Secret by replacing it, because the operator may not patch Secrets.
-pub async fn merge_into_secret(
-    action: &'static str,
-    api: &Api<DynamicObject>,
-    name: &str,
-    patch: Value,
-) -> anyhow::Result<()> {
-    let mut secret = serde_json::to_value(call_api(action, api.get(name)).await?)?;
-    json_patch::merge(&mut secret, &patch);
-    let secret = serde_json::from_value(secret)?;
-    call_api(action, api.replace(name, &PostParams::default(), &secret)).await?;
+    if api.resource_url().ends_with("/secrets") {
+        let mut secret = serde_json::to_value(call_api(action, api.get(name)).await?)?;
+        json_patch::merge(&mut secret, &patch);
+        let secret = serde_json::from_value(secret)?;
+        call_api(action, api.replace(name, &PostParams::default(), &secret)).await?;
+    } else {
+        let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
+        call_api(action, api.patch(name, &params, &patch)).await?;
+    }
     Ok(())
 }
 

@@ -24,7 +24,7 @@ use crate::common::context::{Context, call_api, format_error};
 use crate::common::manifests::hash;
 use crate::common::owned_objects::{
     EVENT_ACTION, EVENT_REPORTER, OwnedObjects, ignore_stale, is_already_exists, is_invalid,
-    is_not_found, merge_into_secret, merge_patch, truncate_note,
+    is_not_found, merge_patch, truncate_note,
 };
 use domicile_api::conditions::{event_reasons, reasons};
 use domicile_api::{PrivacyDataStore, labels, names};
@@ -306,12 +306,7 @@ impl StepExecutor<'_> {
         metadata: &Value,
     ) -> anyhow::Result<()> {
         let (api, patch) = (self.api(object), json!({ "metadata": metadata }));
-        let action = "update the labels and annotations";
-        let result = match object {
-            ObjectKind::Secret => merge_into_secret(action, &api, name, patch).await,
-            _ => merge_patch(action, &api, name, patch).await,
-        };
-        match result {
+        match merge_patch("update the labels and annotations", &api, name, patch).await {
             // An earlier step may have deleted the object.
             Err(error) if !is_not_found(&error) => Err(error),
             _ => Ok(()),

@@ -9,9 +9,7 @@ use serde_json::json;
 
 use super::{OwnerIdentity, OwnershipStep};
 use crate::common::context::{Context, call_api};
-use crate::common::owned_objects::{
-    OwnedObjects, delete_with, ignore_stale, merge_into_secret, merge_patch,
-};
+use crate::common::owned_objects::{OwnedObjects, delete_with, ignore_stale, merge_patch};
 use crate::common::work_queue::ObjectKey;
 use domicile_api::labels;
 
@@ -125,10 +123,7 @@ impl OwnedObjects<'_> {
         let references = self.references_for(&object.metadata).await?;
         let action = "update the owner references";
         let patch = json!({ "metadata": { "resourceVersion": object.resource_version(), "ownerReferences": references } });
-        ignore_stale(match resource.kind.as_str() {
-            "Secret" => merge_into_secret(action, &api, name, patch).await,
-            _ => merge_patch(action, &api, name, patch).await,
-        })
+        ignore_stale(merge_patch(action, &api, name, patch).await)
     }
 
     async fn delete_anchor(&self, uid: &str, orphan: bool) -> anyhow::Result<()> {
