@@ -110,19 +110,14 @@ impl Manager {
             0o600,
         )?;
         files::replace(&path, text.as_bytes(), 0o600)?;
-        (
-            self.maintenance.conf.text,
-            self.maintenance.conf.fingerprint,
-        ) = (text, fingerprint);
-        (
-            self.maintenance.conf.is_loaded,
-            self.maintenance.conf.reload_requested_at,
-        ) = (false, Some(Instant::now()));
-        self.maintenance.conf.journal_key = self
-            .maintenance
-            .conf
-            .journal_key
-            .after_write(backups.is_some());
+        let journal_key = self.maintenance.conf.journal_key;
+        self.maintenance.conf = ConfigurationState {
+            text,
+            fingerprint,
+            is_loaded: false,
+            journal_key: journal_key.after_write(backups.is_some()),
+            reload_requested_at: Some(Instant::now()),
+        };
         Ok(true)
     }
 

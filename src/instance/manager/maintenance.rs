@@ -312,8 +312,6 @@ impl Manager {
         }
     }
 
-    // --- primary
-
     /// Ensures that the replication and application roles exist and match the Secret. During
     /// bootstrap, also creates the application's database.
     async fn reconcile_roles(&mut self, mode: RunMode) -> anyhow::Result<()> {
