@@ -241,7 +241,9 @@ impl Runner {
                 Some(body) => self.gateway.post(path, body).await,
                 None => self.gateway.get(path).await,
             };
-            response.insert(sent).status != 503
+            let awaits_workers =
+                sent.headers.contains_key("retry-after") && sent.problem_type() == "target-in-use";
+            response.insert(sent).status != 503 && !awaits_workers
         })
         .await;
         response.unwrap()
