@@ -125,7 +125,7 @@ pub(super) async fn require_success(response: Response) -> anyhow::Result<Respon
     let status = response.status();
     let problem: Value = response.json().await.unwrap_or_default();
     let detail = problem["detail"].as_str().unwrap_or("no reason given");
-    bail!("the gateway rejected the request ({status}): {detail}");
+    bail!("the request to the gateway failed ({status}): {detail}");
 }
 
 /// What a client needs to call a workflow's gateway and desk.

@@ -69,14 +69,13 @@ pub struct HeldUp {
 }
 
 impl HeldUp {
-    /// Returns the explanation of why no worker processes a target that was removed from the
-    /// workflow.
+    /// Explains why no worker processes the steps of a removed target or rule.
     pub(super) fn retired(target: &str) -> Self {
         Self {
             reason: "retired".to_owned(),
             detail: format!(
-                "target {target} was removed from the workflow, so no worker processes its pending steps: add the target back, or end \
-                 the steps with POST /v1/targets/{target}/retire"
+                "target {target} or its rule for this operation was removed from the workflow, so no worker processes its pending \
+                 steps: add it back, or end the steps of a removed target with POST /v1/targets/{target}/retire"
             ),
         }
     }

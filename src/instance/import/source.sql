@@ -56,6 +56,7 @@ BEGIN
             remaining := div(CASE WHEN s.seqincrement > 0 THEN s.seqmax ELSE s.seqmin END - last, s.seqincrement);
             skipped := CASE WHEN count < remaining THEN count ELSE least(wanted, div(remaining, 10)) END;
             PERFORM setval(s.seqrelid, (last + s.seqincrement::numeric * skipped)::bigint);
+            -- The exception does not roll back setval.
             IF skipped < wanted THEN
                 RAISE sequence_generator_limit_exceeded USING MESSAGE = format('sequence %s skipped only %s values', s.seqrelid::regclass, skipped);
             END IF;
