@@ -33,6 +33,7 @@ use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls, Socket};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 pub use self::tls::{TlsConfigError, tls_client_config};
+pub use self::url::DatabaseAddress;
 use self::url::{UrlError, named_hosts, parse_url};
 use crate::tls_error::TlsHandshakeError;
 

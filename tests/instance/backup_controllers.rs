@@ -571,7 +571,7 @@ async fn import_is_cleared_only_if_erasures_reach_both_sides() {
     });
     let from = |key: &str| json!({"secretKeyRef": {"name": "old", "key": key}});
     let uri = |role: &str| {
-        k8s_openapi::ByteString(format!("postgresql://{role}:secret@old.invalid/shop").into())
+        k8s_openapi::ByteString(format!("postgresql://{role}:se?cret@old.invalid/shop").into())
     };
     fixture.server.update(&format!("{SECRETS_PATH}/old"), |secret| *secret = json!({"metadata": {"name": "old"}, "data": {"import": uri("importer"), "erase": uri("eraser")}}));
     fixture.server.update(STORE_PATH, |store| {
@@ -579,7 +579,21 @@ async fn import_is_cleared_only_if_erasures_reach_both_sides() {
     });
     let source = json!({"name": "old", "type": "PostgreSQL", "postgresql": {"urlFrom": from("erase"), "erase": []}});
     let store = json!({"name": "new", "type": "PostgreSQL", "postgresql": {"storeRef": {"name": "s"}, "erase": []}});
+    let with_opt_out = |target: &Value, table: &str| {
+        let mut target = target.clone();
+        target["postgresql"]["optOut"] = json!([{"purposes": ["sale"], "table": table, "where": {"id": "id"}, "set": {"sold": "false"}}]);
+        target
+    };
+    let marking_source = with_opt_out(&source, "customer");
     for (targets, expected) in [
+        (
+            json!([marking_source, store]),
+            "would reach customer only in the outdated source",
+        ),
+        (
+            json!([marking_source, with_opt_out(&store, "public.customer")]),
+            r#""cutoverBlockers":[]"#,
+        ),
         (json!([source]), "but not in the store"),
         (json!([store]), "would leave erased data"),
         (json!([source, store]), r#""erasureRoles":["eraser"]"#),

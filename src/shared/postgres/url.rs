@@ -1,6 +1,7 @@
 //! Parses `postgresql://` URLs for `PgConnector`, the client that connects to a cluster's primary,
 //! and rejects the libpq features that it does not support.
 
+use std::collections::BTreeSet;
 use std::str::FromStr as _;
 
 use tokio_postgres::Config;
@@ -37,6 +38,28 @@ pub(super) enum UrlError {
 impl From<UrlError> for ConnectError {
     fn from(error: UrlError) -> Self {
         Self::Setup(format!("the database URL {error}"))
+    }
+}
+
+/// The database that a URL refers to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DatabaseAddress {
+    /// Each `HOST:PORT`.
+    pub endpoints: BTreeSet<String>,
+    pub name: String,
+}
+
+impl DatabaseAddress {
+    /// Returns the database and the role of any URL that `PgConnector` accepts.
+    #[must_use]
+    pub fn parse(url: &str) -> Option<(Self, String)> {
+        let config = parse_url(url, true).ok()?;
+        let (hosts, role) = (named_hosts(&config).ok()?, config.get_user()?);
+        let address = Self {
+            endpoints: hosts.iter().map(NamedHost::endpoint).collect(),
+            name: config.get_dbname().unwrap_or(role).to_owned(),
+        };
+        Some((address, role.to_owned()))
     }
 }
 

@@ -13,25 +13,16 @@ use crate::common::bucket_credentials::SecretFiles;
 use crate::common::context::call_api;
 use crate::common::mounted_files::refresh_mounted_files;
 use crate::common::owned_objects::OwnedObjects;
+use crate::workflow::effective_rules;
+use crate::workflow::observe::read_rules_files;
 use domicile_api::privacy_data_store::Import;
 use domicile_api::secrets::SecretKeyRef;
-use domicile_api::{PrivacyDataStore, RightsWorkflow, names};
+use domicile_api::{PrivacyDataStore, RightsWorkflow, names, table_name};
 use domicile_rules::import::{CA_FILE, CLEARANCE_FILE, ImportClearance, URI_FILE};
-use domicile_shared::postgres::PgConnector;
+use domicile_shared::postgres::DatabaseAddress;
 
-/// The hosts and database of a URI, and its role.
-fn parse_uri(uri: &[u8]) -> Option<((BTreeSet<String>, String), String)> {
-    // The query parameters can name files, which the parser rejects.
-    let uri = std::str::from_utf8(uri).ok()?.trim().split('?').next()?;
-    let connector = PgConnector::from_url(&format!("{uri}?sslmode=disable"), None, "").ok()?;
-    let config = connector.config();
-    Some((
-        (
-            connector.endpoints().into_iter().collect(),
-            config.get_dbname()?.to_owned(),
-        ),
-        config.get_user()?.to_owned(),
-    ))
+fn parse_uri(uri: &[u8]) -> Option<(DatabaseAddress, String)> {
+    DatabaseAddress::parse(&String::from_utf8_lossy(uri))
 }
 
 async fn read_key(
@@ -74,6 +65,7 @@ pub async fn reconcile(
         }
         files.extend(content.map(|content| (file.to_owned(), content)));
     }
+    // The primary reports a URI that does not parse.
     if let Some((source, _)) = files.get(URI_FILE).and_then(|uri| parse_uri(uri)) {
         let mut workflows = controller.references.workflows.state();
         workflows.retain(|workflow| {
@@ -109,12 +101,12 @@ pub async fn reconcile(
 async fn check_workflow(
     owned: &OwnedObjects<'_>,
     workflow: &RightsWorkflow,
-    source: &(BTreeSet<String>, String),
+    source: &DatabaseAddress,
     clearance: &mut ImportClearance,
 ) -> anyhow::Result<()> {
     let (name, store) = (workflow.name_any(), owned.name());
-    let (mut erases_source, mut erases_store) =
-        (false, !targets_for_store(workflow, store).is_empty());
+    let (mut source_targets, mut store_targets) =
+        (BTreeSet::new(), targets_for_store(workflow, store));
     for target in &workflow.spec.targets {
         let Some(postgresql) = &target.postgresql else {
             continue;
@@ -127,7 +119,7 @@ async fn check_workflow(
                     .next()
                     .is_some_and(|host| host == service || names::slot(&other.name, host).is_some())
             };
-            if source.0.iter().any(is_source) {
+            if source.endpoints.iter().any(is_source) {
                 // That store would grant its workers access again during the cutover.
                 clearance.blockers.push(format!("the source is store {}, whose workers cannot be locked out: change target {} of RightsWorkflow {name} to urlFrom", other.name, target.name));
             }
@@ -139,7 +131,9 @@ async fn check_workflow(
         else {
             continue;
         };
-        erases_store |= *secret == names::app_secret(store);
+        if *secret == names::app_secret(store) {
+            store_targets.insert(target.name.clone());
+        }
         let Some((_, role)) = read_key(owned, secret, key)
             .await?
             .and_then(|url| parse_uri(&url))
@@ -147,15 +141,55 @@ async fn check_workflow(
         else {
             continue;
         };
-        erases_source = true;
+        source_targets.insert(target.name.clone());
         clearance.erasure_roles.insert(role);
         if workflow.spec.resolution_at(&target.name).is_some() {
             clearance.cutover_blockers.push(format!("RightsWorkflow {name} would look up accounts in the outdated source: set its spec.resolve.target to the target of store {store}"));
         }
     }
-    match (erases_source, erases_store) {
-(true, false) => clearance.blockers.push(format!("RightsWorkflow {name} erases at the source but not in the store: add a target with storeRef {store}")),
-(false, true) => clearance.blockers.push(format!("RightsWorkflow {name} would leave erased data at the source: add a target whose urlFrom has the same host, port and database as spec.import.uriFrom")),
-_ => {} }
+    match (source_targets.is_empty(), store_targets.is_empty()) {
+        (true, true) => {}
+        (false, true) => clearance.blockers.push(format!(
+            "RightsWorkflow {name} erases at the source but not in the store: add a target with storeRef {store}"
+        )),
+        (true, false) => clearance.blockers.push(format!(
+            "RightsWorkflow {name} would leave erased data at the source: add a target whose urlFrom has the same host, port and \
+             database as spec.import.uriFrom"
+        )),
+        (false, false) => {
+            let mut workflow = Box::new(workflow.clone());
+            let contents = Box::pin(read_rules_files(&owned.ctx.client, &workflow)).await?;
+            let unusable = effective_rules::resolve(&mut workflow, &contents, None).unusable;
+            let problem = unusable.into_iter().next().map(|problem| problem.message);
+            let problem = problem.or_else(|| {
+                let at_store = list_opt_outs(&workflow, &store_targets);
+                let at_source = list_opt_outs(&workflow, &source_targets);
+                let (table, purpose) = at_source.difference(&at_store).next()?;
+                Some(format!(
+                    "opt-outs for the purpose {purpose} would reach {table} only in the outdated source: copy its optOut rules to \
+                     the target of store {store}"
+                ))
+            });
+            let blocker = problem.map(|problem| format!("RightsWorkflow {name}: {problem}"));
+            clearance.cutover_blockers.extend(blocker);
+        }
+    }
     Ok(())
+}
+
+/// Returns each table in which these targets record opt-outs, with each purpose.
+fn list_opt_outs(
+    workflow: &RightsWorkflow,
+    names: &BTreeSet<String>,
+) -> BTreeSet<(String, &'static str)> {
+    let targets = workflow.spec.targets.iter();
+    let targets = targets.filter(|target| names.contains(&target.name));
+    let rules = targets.flat_map(|target| target.postgresql.iter().flat_map(|t| &t.opt_out));
+    let mut opt_outs = BTreeSet::new();
+    for rule in rules {
+        let (schema, table) = table_name::split_or("public", &rule.table);
+        let table = table_name::join("public", &schema, &table);
+        opt_outs.extend(rule.purposes.iter().map(|p| (table.clone(), p.as_str())));
+    }
+    opt_outs
 }
