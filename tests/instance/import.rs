@@ -201,6 +201,11 @@ async fn preflight_lists_all_blockers_and_their_remedies_work() {
         .admin("ALTER SYSTEM SET timezone = 'Asia/Tokyo'")
         .await;
     source.admin("SELECT pg_reload_conf()").await;
+    source.admin("GRANT INSERT ON keyless TO eraser").await;
+    let mut config = source.server.superuser_config("legacy");
+    let application = postgres_server::connect(config.user("eraser"))
+        .await
+        .unwrap();
     source.import_into(&fixture, json!({"until": "CutOver"}));
     let (before, node) = (source.traces().await, fixture.start(1));
     let blockers = fixture.wait_for_phase(Blocked).await.blockers;
@@ -215,6 +220,7 @@ async fn preflight_lists_all_blockers_and_their_remedies_work() {
         "public.cache",
         "add citext",
         "give postgres another name",
+        "connected to the source as eraser",
         "WRAPPER remote",
     ];
     assert!(
@@ -227,6 +233,7 @@ async fn preflight_lists_all_blockers_and_their_remedies_work() {
     );
     assert_eq!(source.traces().await, before);
 
+    drop(application);
     source
         .admin("GRANT pg_signal_backend TO importer; DROP FOREIGN DATA WRAPPER remote; DROP PUBLICATION everything; DROP TABLE hashed")
         .await;
@@ -235,7 +242,12 @@ async fn preflight_lists_all_blockers_and_their_remedies_work() {
         &fixture,
         json!({"until": "CutOver", "mode": "Offline", "renameRoles": {"postgres": "former-admin", "Data Team": "data"}}),
     );
-    fixture.wait_for_phase(Completed).await;
+    let differences = fixture.wait_for_phase(Completed).await.differences;
+    assert!(
+        differences
+            .concat()
+            .contains("eraser, which can still insert")
+    );
     let sql = "SELECT definer(), encode(lo_get(77), 'escape'), (TABLE keyless), (TABLE cache), current_setting('timezone'), (TABLE zone), \
         (SELECT rolbypassrls FROM pg_roles WHERE rolname = 'former-admin'), (SELECT rolname FROM pg_roles WHERE rolname ILIKE 'data%')";
     assert_eq!(

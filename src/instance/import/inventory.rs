@@ -43,6 +43,10 @@ pub struct Inventory {
     pub roles: Vec<SourceRole>,
     /// The roles that can connect.
     pub logins: Vec<String>,
+    /// The roles that have a session other than Domicile's.
+    pub application_logins: BTreeSet<String>,
+    /// The roles of workers that may also insert rows.
+    pub inserting_logins: BTreeSet<String>,
     /// Each policy, as `NAME ON TABLE`, with its roles.
     pub policies: Vec<(String, Vec<String>)>,
     /// Later entries take precedence.
@@ -147,6 +151,7 @@ impl Inventory {
         request: &ImportRequest,
         source: &Source,
         store: &Client,
+        erasure_roles: &BTreeSet<String>,
     ) -> anyhow::Result<Box<Self>> {
         let (client, spec) = (source.client(), &request.spec);
         let major: i32 = source
@@ -171,7 +176,7 @@ impl Inventory {
         ]
         .concat();
         let row = client
-            .query_one(&sql, &[&named])
+            .query_one(&sql, &[&named, &Vec::from_iter(erasure_roles)])
             .await
             .map_err(|e| redact_error(&e))
             .context("failed to read the source's catalog")?;

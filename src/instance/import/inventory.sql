@@ -1,4 +1,4 @@
--- Builds an `Inventory`. Follows objects.sql. $1 lists the roles that the store's spec names.
+-- Builds an `Inventory`. Follows objects.sql. $1 lists the roles that the store's spec names, and $2 those of workers.
 , this AS (
     SELECT * FROM pg_database WHERE datname = current_database()
 ), database_grants AS (
@@ -27,6 +27,10 @@ SELECT jsonb_build_object(
                             GROUP BY roleid))
         FROM pg_roles r WHERE oid IN (SELECT oid FROM used) AND rolname !~ '^pg_' ORDER BY rolname),
     'logins', ARRAY(SELECT rolname FROM pg_roles r WHERE rolcanlogin AND has_database_privilege(r.oid, d.oid, 'CONNECT')),
+    'applicationLogins', ARRAY(SELECT DISTINCT usename FROM pg_stat_activity
+        WHERE datid = d.oid AND usename IS NOT NULL AND application_name !~ '^domicile-'),
+    'insertingLogins', ARRAY(SELECT rolname FROM pg_roles r WHERE rolname = ANY ($2::text[]::name[])
+        AND EXISTS (SELECT FROM relations t WHERE relkind IN ('r', 'p') AND has_any_column_privilege(r.oid, t.oid, 'INSERT'))),
     'policies', ARRAY(SELECT jsonb_build_array(format('%I ON %s', polname, r.name), ARRAY(SELECT pg_get_userbyid(unnest(polroles))))
         FROM pg_policy JOIN relations r ON r.oid = polrelid WHERE polroles <> '{0}'),
     'settings', ARRAY(SELECT jsonb_build_object('role', pg_get_userbyid(nullif(setrole, 0)), 'name', lower(split_part(entry, '=', 1)),

@@ -91,28 +91,77 @@ impl PreflightReport {
         let login = escape_identifier(&plan.source.login);
         self.skips_rehearsal |= finding == Finding::Unreadable;
         let blocker = match finding {
-Finding::EventTriggers => return self.differences.push(format!("event triggers are not imported, because they would run with the superuser's statements: {names}")),
-Finding::Replication => return self.differences.push(format!("publications, subscriptions and replication slots are not imported, and the cutover disconnects their consumers: {names}")),
-Finding::ExtensionGrants => return self.differences.push(format!("objects of extensions get their default privileges: {names}")),
-Finding::SharedLogin => format!("role {names} owns objects or has members, so the cutover could not lock out applications: use a dedicated role in spec.import.uriFrom"),
-Finding::MissingMembership => format!("the import must act as the database's owner and end sessions: at the source, run GRANT {names} TO {login}"),
-Finding::Unreadable => format!("the import cannot read {names}: at the source, grant their owners to {login}"),
-Finding::HiddenRows => format!("row-level security hides rows of {names}: at the source, run ALTER ROLE {login} BYPASSRLS"),
-Finding::Subscriptions => format!("subscriptions would keep writing to the source: disable {names} there"),
-Finding::ReservedSchema => format!("the schema name domicile is reserved: at the source, move {names} to another schema"),
-Finding::PublishesAll => format!("{names} would publish the import's own tables, and so stop its subscribers: recreate it with a list of tables or schemas"),
-            Finding::EnumHash => format!("the hash of an enum differs between servers, so rows of {names} would be in the wrong partitions: partition by another type"),
+            Finding::EventTriggers => {
+                return self.differences.push(format!(
+                    "event triggers are not imported, because they would run with the superuser's statements: {names}"
+                ));
+            }
+            Finding::Replication => {
+                return self.differences.push(format!(
+                    "publications, subscriptions and replication slots are not imported, and the cutover disconnects their consumers: {names}"
+                ));
+            }
+            Finding::ExtensionGrants => {
+                return self.differences.push(format!(
+                    "objects of extensions get their default privileges: {names}"
+                ));
+            }
+            Finding::SharedLogin => {
+                format!("role {names} owns objects or has members, so the cutover could not lock out applications: use a dedicated role in spec.import.uriFrom")
+            }
+            Finding::MissingMembership => {
+                format!("the import must act as the database's owner and end sessions: at the source, run GRANT {names} TO {login}")
+            }
+            Finding::Unreadable => {
+                format!("the import cannot read {names}: at the source, grant their owners to {login}")
+            }
+            Finding::HiddenRows => {
+                format!("row-level security hides rows of {names}: at the source, run ALTER ROLE {login} BYPASSRLS")
+            }
+            Finding::Subscriptions => {
+                format!("subscriptions would keep writing to the source: disable {names} there")
+            }
+            Finding::ReservedSchema => {
+                format!("the schema name domicile is reserved: at the source, move {names} to another schema")
+            }
+            Finding::PublishesAll => {
+                format!("{names} would publish the import's own tables, and so stop its subscribers: recreate it with a list of tables or schemas")
+            }
+            Finding::EnumHash => {
+                format!("the hash of an enum differs between servers, so rows of {names} would be in the wrong partitions: partition by another type")
+            }
             _ if plan.request.import.mode == ImportMode::Offline => return,
-Finding::NotTableOwner => format!("only owners can publish tables: at the source, run GRANT {names} TO {login}"),
-Finding::CannotReplicate => format!("the import cannot replicate ({names}): at the source, run ALTER ROLE {login} REPLICATION, or grant it rds_replication"),
-Finding::WalLevel => format!("the source's wal_level is {names}: set it to logical and restart the source, or set spec.import.mode to Offline"),
-Finding::UnboundedSlot => "the import's replication slot could fill the source's disk: set max_slot_wal_keep_size there".to_owned(),
-Finding::NoFreeSlot => format!("all {names} replication slots of the source are in use: raise max_replication_slots there"),
-Finding::LargeObjects => format!("logical replication omits the source's {names} large objects: set spec.import.mode to Offline"),
-Finding::NoIdentity => format!("publishing {names} would break UPDATE and DELETE at the source: add a primary key, or run ALTER TABLE … REPLICA IDENTITY FULL (neither may include generated columns, and FULL cannot compare json, xml or geometric columns)"),
-Finding::IncomparableIdentity => format!("REPLICA IDENTITY FULL cannot compare a column, such as a json column, of {names}: use a primary key as the replica identity"),
-Finding::UnloggedRows => format!("logical replication omits the rows of {names}: at the source, run ALTER TABLE … SET LOGGED"),
-Finding::ReplicaTriggers => format!("ALWAYS or REPLICA triggers of {names} would fire again in the store: make them ordinary triggers, or set spec.import.mode to Offline"), };
+            Finding::NotTableOwner => {
+                format!("only owners can publish tables: at the source, run GRANT {names} TO {login}")
+            }
+            Finding::CannotReplicate => {
+                format!("the import cannot replicate ({names}): at the source, run ALTER ROLE {login} REPLICATION, or grant it rds_replication")
+            }
+            Finding::WalLevel => {
+                format!("the source's wal_level is {names}: set it to logical and restart the source, or set spec.import.mode to Offline")
+            }
+            Finding::UnboundedSlot => {
+                "the import's replication slot could fill the source's disk: set max_slot_wal_keep_size there".to_owned()
+            }
+            Finding::NoFreeSlot => {
+                format!("all {names} replication slots of the source are in use: raise max_replication_slots there")
+            }
+            Finding::LargeObjects => {
+                format!("logical replication omits the source's {names} large objects: set spec.import.mode to Offline")
+            }
+            Finding::NoIdentity => {
+                format!("publishing {names} would break UPDATE and DELETE at the source: add a primary key, or run ALTER TABLE … REPLICA IDENTITY FULL (neither may include generated columns, and FULL cannot compare json, xml or geometric columns)")
+            }
+            Finding::IncomparableIdentity => {
+                format!("REPLICA IDENTITY FULL cannot compare a column, such as a json column, of {names}: use a primary key as the replica identity")
+            }
+            Finding::UnloggedRows => {
+                format!("logical replication omits the rows of {names}: at the source, run ALTER TABLE … SET LOGGED")
+            }
+            Finding::ReplicaTriggers => {
+                format!("ALWAYS or REPLICA triggers of {names} would fire again in the store: make them ordinary triggers, or set spec.import.mode to Offline")
+            }
+        };
         self.blockers.push(blocker);
     }
 
@@ -183,8 +232,15 @@ Finding::ReplicaTriggers => format!("ALWAYS or REPLICA triggers of {names} would
                 .map(|(_, role)| &role.name),
         );
         match list(merged) {
-Some(names) if !source.secure_owners.is_empty() => self.blockers.push(format!("merging the roles {names} could turn off row-level security for one of them: give each its own name in spec.import.renameRoles")),
-names => self.differences.extend(names.map(|names| format!("roles that get the same name share their privileges: {names}"))), }
+            None => {}
+            Some(names) if source.secure_owners.is_empty() => self.differences.push(format!(
+                "roles that get the same name share their privileges: {names}"
+            )),
+            Some(names) => self.blockers.push(format!(
+                "merging the roles {names} could turn off row-level security for one of them: give each its own name in \
+                 spec.import.renameRoles"
+            )),
+        }
     }
 
     fn check_logins(&mut self, plan: ImportPlan<'_>, erasure_roles: &BTreeSet<String>) {
@@ -239,16 +295,48 @@ names => self.differences.extend(names.map(|names| format!("roles that get the s
         if let count @ 1.. = logins.filter(|name| !is_declared(name)).count() {
             self.differences.push(format!("{count} of the source's login roles are not in spec.roles, and so cannot log in to the store (list them at the source with \\du)"));
         }
+        self.check_erasure_roles(plan, erasure_roles, is_declared);
+    }
+
+    /// These roles regain `CONNECT` after the cutover, so no application may use one.
+    fn check_erasure_roles(
+        &mut self,
+        plan: ImportPlan<'_>,
+        erasure_roles: &BTreeSet<String>,
+        is_declared: impl Fn(&str) -> bool,
+    ) {
         let is_shared = |name: &&String| {
             **name == plan.source.login
                 || plan.source.owners.contains(*name)
-                || plan.map_role(name).is_some_and(is_declared)
+                || plan.map_role(name).is_some_and(&is_declared)
                 || plan
                     .source
                     .roles
                     .iter()
                     .any(|role| role.groups.iter().any(|(group, _)| group == *name))
         };
-        self.blockers.extend(list(erasure_roles.iter().filter(is_shared)).map(|names| format!("workers erase at the source as {names}, which the cutover must lock out: give the workflow's target a role of its own")));
+        let (shared, own): (Vec<_>, Vec<_>) = erasure_roles.iter().partition(is_shared);
+        self.blockers.extend(list(shared).map(|names| {
+            format!(
+                "workers erase at the source as {names}, which the cutover must lock out: give the workflow's target a role of its own"
+            )
+        }));
+        let (in_use, idle): (Vec<_>, Vec<_>) = own
+            .into_iter()
+            .partition(|name| plan.source.application_logins.contains(*name));
+        self.blockers.extend(list(in_use).map(|names| {
+            format!(
+                "other clients than workers are connected to the source as {names}, and could write to it after the cutover: give \
+                 the workflow's target a role of its own, and a URL without application_name"
+            )
+        }));
+        let inserting = idle.into_iter();
+        let inserting = inserting.filter(|name| plan.source.inserting_logins.contains(*name));
+        self.differences.extend(list(inserting).map(|names| {
+            format!(
+                "workers erase as {names}, which can still insert rows at the source after the cutover: make sure that no application \
+                 or job uses that role"
+            )
+        }));
     }
 }

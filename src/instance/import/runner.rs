@@ -323,15 +323,16 @@ impl Runner {
             source,
             target,
         } = attempt;
+        let clearance =
+            read_clearance(&self.context)?.context("the import's Secret is not mounted")?;
         let inventory = Box::pin(Inventory::read(
             &self.context,
             request,
             source,
             target.client(),
+            &clearance.erasure_roles,
         ))
         .await?;
-        let clearance =
-            read_clearance(&self.context)?.context("the import's Secret is not mounted")?;
         let mut report = preflight::assess(
             ImportPlan {
                 request,
