@@ -50,6 +50,8 @@ struct Runner {
     last_error: Option<String>,
     copies: u32,
     retries: Backoff,
+    /// The result of the comparison, which may not have been committed yet.
+    result: Option<ImportStatus>,
 }
 
 /// The connections and the spec of one attempt.
@@ -122,12 +124,13 @@ pub async fn run(
         last_error: None,
         copies: 0,
         retries: RETRY_BACKOFF,
+        result: None,
     };
     let mut comparison = loop {
         let revoked = wait_for_revocation(runner.requests.clone());
         let result = tokio::select! {
-                    result = Box::pin(runner.open_store()) => result,
-                    () = revoked => continue,
+            result = Box::pin(runner.open_store()) => result,
+            () = revoked => continue,
         };
         match result {
             Ok(comparison) => break comparison,
@@ -144,9 +147,12 @@ pub async fn run(
         let blocker = format!(
             "failed to clean up, so the source may retain WAL and reject workers: {error:#}. If you have destroyed the source, remove spec.import"
         );
+        // A store is Ready while it is `Releasing`.
+        let mismatch = runner.result.clone();
+        let mismatch = mismatch.filter(|result| result.phase == ImportPhase::Mismatch);
         runner.report(ImportStatus {
             blockers: vec![blocker],
-            ..status(ImportPhase::Releasing, "the store is open")
+            ..mismatch.unwrap_or_else(|| status(ImportPhase::Releasing, "the store is open"))
         });
         runner.retries.wait().await;
     }
@@ -455,8 +461,8 @@ impl Runner {
             }
         };
         tokio::select! {
-                    result = Box::pin(copy.run(snapshot)) => result,
-                    never = report_progress => never,
+            result = Box::pin(copy.run(snapshot)) => result,
+            never = report_progress => never,
         }
     }
 
@@ -616,9 +622,9 @@ impl Runner {
     }
 
     /// Runs the remaining comparison, and removes the import from both sides.
-    async fn finish(&self, comparison: &mut Option<Comparison>) -> anyhow::Result<()> {
+    async fn finish(&mut self, comparison: &mut Option<Comparison>) -> anyhow::Result<()> {
         let mut target = Target::take_over(&self.context).await?;
-        let Some(mut result) = target.state.result.clone() else {
+        let Some(mut result) = self.result.clone().or(target.state.result.take()) else {
             self.report(status(ImportPhase::Mismatch, "nothing was imported, because the volumes already held a database: remove spec.import, or delete the store and its PVCs"));
             return Ok(());
         };
@@ -642,8 +648,9 @@ impl Runner {
                     ),
                 ),
             };
-            target.state.result = Some(result.clone());
         }
+        self.result = Some(result.clone());
+        target.state.result = Some(result.clone());
         target.commit("").await?;
         let request = Box::new(self.requests.borrow().clone());
         retired

@@ -3,6 +3,7 @@
 use anyhow::ensure;
 use postgres_protocol::escape::escape_literal;
 use tokio_postgres::Client;
+use tokio_postgres::types::FromSqlOwned;
 
 use super::inventory::Table;
 use super::source::{BEGIN_SNAPSHOT_SQL, Source, session_sql};
@@ -42,41 +43,59 @@ impl Comparison {
         .map(drop)
     }
 
-    /// Returns a list of the tables that differ, if any do.
+    /// Returns a list of the tables that differ. If none does, fails unless all were compared.
     pub async fn run(self) -> anyhow::Result<Option<String>> {
-        let mut different = Vec::new();
+        let (mut different, mut first_error) = (Vec::new(), None);
         let tables = self
             .tables
             .iter()
             .map(|table| (table.name.as_str(), table.columns.as_str()));
         for (name, columns) in Vec::from_iter(tables.chain([("pg_largeobject_metadata", "oid")])) {
-            // Hash partitioning depends on this function, so it is the same in every version.
-            let sql = format!(
-                "SELECT concat(count(*), ' ', sum(hashtextextended(ROW({columns})::text COLLATE \"C\", 0))) FROM ONLY {name}"
-            );
-            let (source, store) = tokio::try_join!(
-                summarize(&self.source.client, &sql),
-                summarize(&self.store.client, &sql)
-            )?;
-            if source != store {
-                // After `TRUNCATE` or a rewrite by `ALTER TABLE`, an older snapshot sees no rows.
-                let sql = format!(
-                    "SELECT EXISTS (SELECT FROM pg_class WHERE oid = {}::regclass AND relfilenode = pg_relation_filenode(oid))",
-                    escape_literal(name)
-                );
-                ensure!(
-                    query_value::<bool>(&self.store.client, &sql).await?,
-                    "{name} was rewritten before it was compared"
-                );
-                different.push(name);
+            // An application of the open store may have changed one table, which must not hide
+            // a difference in another.
+            match self.is_equal(name, columns).await {
+                Ok(true) => {}
+                Ok(false) => different.push(name),
+                Err(error) => {
+                    first_error.get_or_insert(error.context(format!("failed to compare {name}")));
+                }
             }
         }
-        Ok(preflight::list(different))
+        match (preflight::list(different), first_error) {
+            (None, Some(error)) => Err(error),
+            (Some(tables), Some(error)) => Ok(Some(format!("{tables} (and {error:#})"))),
+            (tables, None) => Ok(tables),
+        }
+    }
+
+    async fn is_equal(&self, table: &str, columns: &str) -> anyhow::Result<bool> {
+        // Hash partitioning depends on this function, so it is the same in every version.
+        let sql = format!(
+            "SELECT concat(count(*), ' ', sum(hashtextextended(ROW({columns})::text COLLATE \"C\", 0))) FROM ONLY {table}"
+        );
+        let (source, store) = tokio::join!(
+            query_and_unlock::<String>(&self.source.client, &sql),
+            query_and_unlock::<String>(&self.store.client, &sql)
+        );
+        if source? == store? {
+            return Ok(true);
+        }
+        // After `TRUNCATE` or a rewrite by `ALTER TABLE`, an older snapshot sees no rows.
+        let sql = format!(
+            "SELECT EXISTS (SELECT FROM pg_class WHERE oid = {}::regclass AND relfilenode = pg_relation_filenode(oid))",
+            escape_literal(table)
+        );
+        ensure!(
+            query_and_unlock::<bool>(&self.store.client, &sql).await?,
+            "it was rewritten before it was compared"
+        );
+        Ok(false)
     }
 }
 
-async fn summarize(client: &Client, sql: &str) -> anyhow::Result<String> {
-    let summary = query_value(client, sql).await?;
-    execute(client, "ROLLBACK TO unlocked").await?;
-    Ok(summary)
+/// The rollback also recovers from an error, and keeps the snapshot.
+async fn query_and_unlock<T: FromSqlOwned>(client: &Client, sql: &str) -> anyhow::Result<T> {
+    let result = query_value(client, sql).await;
+    let unlocked = execute(client, "ROLLBACK TO unlocked").await;
+    result.and_then(|value| unlocked.map(|()| value))
 }

@@ -114,7 +114,7 @@ pub fn release_source(store: &PrivacyDataStore, now: Timestamp) -> Option<Vec<St
                 | ImportPhase::Unverified
                 | ImportPhase::Mismatch
                 | ImportPhase::Canceled
-        )
+        ) && status.blockers.is_empty()
     });
     if is_released || store.spec.import.is_none() || !super::recorded_status::is_initialized(store)
     {
