@@ -29,7 +29,7 @@ use tokio_postgres::types::FromSqlOwned;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::copy::remove_dump;
-pub use self::target::{IS_CLOSED_SQL, create_closed_database, pause};
+pub use self::target::{IS_CLOSED_SQL, create_closed_database, discard_copy, pause};
 use crate::postgres::jobs::JobContext;
 use crate::postgres::session::{PostgresSocket, redact_error};
 use domicile_api::privacy_data_store::{Import, ImportStatus, PrivacyDataStoreSpec};

@@ -62,6 +62,7 @@ use self::erasure_replay::ErasureReplay;
 use self::family::FamilyHistory;
 use self::recovery::RecoveredPostgres;
 use self::selection::SelectedBackup;
+use crate::import;
 use crate::postgres::jobs::{self, JobContext};
 use crate::postgres::session::redact_error;
 use crate::postgres::volume::{self, Volume};
@@ -260,7 +261,13 @@ async fn restore(
         )
         .await?;
     let recovery_time = started.elapsed();
-    check_import_finished(&mut server, &request.database).await?;
+    let may_discard = !args.drill && request.recovery_target == RecoveryTarget::Latest;
+    Box::pin(check_import_finished(
+        &mut server,
+        &request.database,
+        may_discard,
+    ))
+    .await?;
     check_owner_exists(&server, &request).await?;
     let connection_limit = replay_role::admit(&server, &request.database).await?;
     subscriptions::disable_all(&server).await?;
@@ -432,27 +439,34 @@ fn check_database_matches(
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the store was still importing its database at the recovery target; choose a time after the cutover"
+    "the store was still importing its database at the recovery target; choose a time after the cutover, or omit spec.restore.to"
 )]
 struct UnfinishedImportError;
 
-/// The erasure journal lacks the erasures that an import received from its source.
+/// An unfinished copy never becomes a store, because the erasure journal lacks the erasures that an
+/// import received from its source. If the import never finished, the copy is discarded, so that the
+/// ledgers and the additional databases can be recovered.
 async fn check_import_finished(
     server: &mut RecoveredPostgres,
     database: &str,
+    may_discard: bool,
 ) -> anyhow::Result<()> {
-    if server
-        .connect("postgres")
-        .await?
+    let connection = server.connect("postgres").await?;
+    let closed = connection
         .client
-        .query_opt(crate::import::IS_CLOSED_SQL, &[&database])
-        .await?
-        .is_some()
-    {
+        .query_opt(import::IS_CLOSED_SQL, &[&database])
+        .await?;
+    if closed.is_none() {
+        return Ok(());
+    }
+    if !may_discard {
         server.stop().await?;
         bail!(UnfinishedImportError);
     }
-    Ok(())
+    info!("discarding the copy of an unfinished import");
+    import::discard_copy(&server.socket(), database)
+        .await
+        .context("failed to discard the copy of an unfinished import")
 }
 
 /// Verifies that the requested owner exists in the restored database cluster, for backups whose

@@ -4,7 +4,7 @@ pub mod faults;
 pub mod source;
 
 use domicile::api::privacy_data_store::ImportPhase::{
-    Blocked, Canceled, Checked, Completed, Mismatch, Releasing, Synchronized,
+    Blocked, Canceled, Checked, Completed, Mismatch, Releasing, Synchronized, Verifying,
 };
 use domicile::api::privacy_data_store::ImportStage;
 use domicile::backup::base_backup::RecoveryTarget;
@@ -16,6 +16,7 @@ use self::source::{GUIDE, HBA, Source, code_block};
 use crate::fixture::{Fixture, Node, PORT, captured_logs, postgres_bin_dir, psql, wait_until};
 use crate::restore::current_time_target;
 use crate::restore::fixture::BackupFixture;
+use crate::workflow_access::{consumers_access, request_access};
 
 const CUSTOMERS_SQL: &str = "CREATE TABLE customer (id serial PRIMARY KEY, name text); INSERT INTO customer (name) VALUES ('adams'), ('baker')";
 const APP_VIEW_SQL: &str = "SELECT string_agg(name, ', ' ORDER BY name), current_setting('timezone'), current_setting('search_path'), \
@@ -427,6 +428,122 @@ async fn import_is_not_complete_until_the_source_is_released() {
     source.admin("DROP EVENT TRIGGER refuse").await;
     fixture.wait_for_phase(Completed).await;
     assert!(source.traces().await.starts_with("0|0|"));
+}
+
+#[tokio::test]
+#[ignore = "make soak: starts a store and a source"]
+async fn mismatch_is_reported_despite_migrations_and_a_failed_release() {
+    let fixture = Fixture::new(1, "Preferred");
+    let source = Source::start(&fixture, "").await;
+    let tables = ["address", "zone"].map(|name| {
+        format!("CREATE TABLE {name} (id int PRIMARY KEY); INSERT INTO {name} VALUES (1);")
+    });
+    source
+        .sql("app", &(tables.concat() + CUSTOMERS_SQL))
+        .await
+        .unwrap();
+    // The release, which precedes the comparison, waits while the role `gate` exists and then fails.
+    source.admin("CREATE FUNCTION refuse() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN \
+           WHILE EXISTS (SELECT FROM pg_roles WHERE rolname = 'gate') LOOP PERFORM pg_sleep(0.05); END LOOP; RAISE division_by_zero; END $$; \
+         ALTER FUNCTION refuse OWNER TO app; CREATE ROLE gate; \
+         CREATE EVENT TRIGGER refuse ON ddl_command_start WHEN TAG IN ('DROP PUBLICATION') EXECUTE FUNCTION refuse()").await;
+    source.import_into(
+        &fixture,
+        json!({"until": "Synchronized", "verify": "AfterOpen"}),
+    );
+    let node = fixture.start(1);
+    fixture.wait_for_phase(Synchronized).await;
+    node.sql_in("app", "UPDATE customer SET name = 'wrong'")
+        .await
+        .unwrap();
+    fixture.import_until(ImportStage::CutOver);
+    fixture.wait_for_phase(Verifying).await;
+    node.app_sql("TRUNCATE address; DROP TABLE zone")
+        .await
+        .unwrap();
+    source.admin("DROP ROLE gate").await;
+    let status = fixture
+        .wait_for_import(|status| !status.blockers.is_empty())
+        .await;
+    assert_eq!(status.phase, Mismatch);
+    assert!(
+        status
+            .message
+            .contains("in public.customer (and failed to compare public.address"),
+        "{status:?}"
+    );
+    source.admin("DROP EVENT TRIGGER refuse").await;
+    let released = fixture
+        .wait_for_import(|status| status.blockers.is_empty())
+        .await;
+    assert_eq!(
+        (released.phase, released.message),
+        (Mismatch, status.message)
+    );
+}
+
+#[tokio::test]
+#[ignore = "make soak: starts two stores and a source"]
+async fn store_lost_during_its_import_recovers_the_ledger_and_imports_again() {
+    const LEDGER: &str = "rights-consumers";
+    const MARKER_SQL: &str = "CREATE TABLE public.marker AS SELECT 'kept'";
+    let (lost, source, node, _) = Box::pin(start_following("BeforeOpen")).await;
+    let backups = BackupFixture::new(&lost, 1).await;
+    request_access(&lost, consumers_access(Vec::new()));
+    let lineage = backups.take_base_backup(&lost, "s-1").await;
+    wait_until("the ledger exists", async || {
+        node.sql_in(LEDGER, MARKER_SQL).await.is_ok()
+    })
+    .await;
+    crate::backup::wait_for_archive(&node, &lineage).await;
+    node.kill().await;
+    source
+        .sql("app", "DELETE FROM customer WHERE id = 1")
+        .await
+        .unwrap();
+
+    let fixture = Fixture::new(1, "Preferred");
+    let mut request = BackupFixture::restore_request(RecoveryTarget::Latest);
+    request.checks.clear();
+    backups.run_restore(&fixture, &request).await.unwrap();
+    let node = fixture.start(1);
+    assert!(
+        fixture
+            .wait_for_phase(Blocked)
+            .await
+            .message
+            .contains("unfinished import")
+    );
+    assert_eq!(
+        node.sql_in(LEDGER, "TABLE public.marker").await.unwrap(),
+        "kept"
+    );
+    assert_eq!(
+        node.sql_in("app", "SELECT to_regclass('public.customer') IS NULL")
+            .await
+            .unwrap(),
+        "t"
+    );
+    node.app_sql("SELECT").await.unwrap_err();
+
+    source.import_into(&fixture, json!({"until": "CutOver"}));
+    fixture
+        .wait_for_import(|status| {
+            status
+                .blockers
+                .concat()
+                .contains("another import uses the source")
+        })
+        .await;
+    source
+        .sql("importer", &code_block(GUIDE, "sql", 1))
+        .await
+        .unwrap();
+    fixture.wait_for_phase(Completed).await;
+    assert_eq!(
+        node.app_sql("SELECT name FROM customer").await.unwrap(),
+        "baker"
+    );
 }
 
 #[tokio::test]

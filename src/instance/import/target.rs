@@ -99,6 +99,44 @@ pub async fn create_closed_database(
     execute(client, &format!("REVOKE ALL ON DATABASE {name} FROM PUBLIC; ALTER DATABASE {name} ALLOW_CONNECTIONS true")).await
 }
 
+/// Drops the subscription without contacting the source.
+async fn unsubscribe(
+    client: &Client,
+    socket: &PostgresSocket,
+    database: &str,
+) -> anyhow::Result<()> {
+    const DROP_SQL: &str = "ALTER SUBSCRIPTION domicile_import DISABLE; ALTER SUBSCRIPTION domicile_import SET (slot_name = NONE); \
+        DROP SUBSCRIPTION domicile_import; DROP SCHEMA domicile_import CASCADE";
+    if query_value(
+        client,
+        &format!("SELECT EXISTS (SELECT {SUBSCRIPTION_SQL})"),
+    )
+    .await?
+    {
+        let connection = connect(socket, Login::Superuser, database).await?;
+        execute(&connection.client, DROP_SQL).await?;
+    }
+    Ok(())
+}
+
+async fn drop_copy(client: &Client, socket: &PostgresSocket, database: &str) -> anyhow::Result<()> {
+    unsubscribe(client, socket, database).await?;
+    let sql = format!("DROP DATABASE IF EXISTS {} WITH (FORCE)", ident(database));
+    execute(client, &sql).await
+}
+
+/// Replaces a restored, unfinished copy with an empty, closed database. Also forgets the claim to the
+/// source, because the store that made the backup may still use it.
+pub async fn discard_copy(socket: &PostgresSocket, database: &str) -> anyhow::Result<()> {
+    const FORGET_SQL: &str = "DO $$ BEGIN IF to_regclass('public.domicile_import') IS NOT NULL THEN \
+        EXECUTE (SELECT coalesce(state ->> 'revokeSql', '') FROM public.domicile_import); \
+        DROP TABLE public.domicile_import; END IF; END $$";
+    let connection = connect(socket, Login::Superuser, "postgres").await?;
+    drop_copy(&connection.client, socket, database).await?;
+    execute(&connection.client, FORGET_SQL).await?;
+    create_closed_database(socket, database, "").await
+}
+
 /// Stops applying the source's changes before a clean shutdown, and records that.
 ///
 /// The subscription confirms changes before the standbys have them, so a new primary may lack some
@@ -199,12 +237,7 @@ impl Target {
             self.is_closed().await?,
             "the application database is in use"
         );
-        self.unsubscribe().await?;
-        execute(
-            self.client(),
-            &format!("DROP DATABASE IF EXISTS {} WITH (FORCE)", ident(database)),
-        )
-        .await?;
+        drop_copy(self.client(), socket, database).await?;
         if let Err(error) = create_closed_database(socket, database, options).await {
             // The archiver needs the database to exist.
             create_closed_database(socket, database, "").await?;
@@ -251,23 +284,8 @@ impl Target {
         query_value(self.client(), "SELECT coalesce(max(apply_error_count), 0) FROM pg_stat_subscription_stats WHERE subname = 'domicile_import'").await
     }
 
-    /// Drops the subscription without contacting the source.
     pub async fn unsubscribe(&self) -> anyhow::Result<()> {
-        const DROP_SQL: &str = "ALTER SUBSCRIPTION domicile_import DISABLE; ALTER SUBSCRIPTION domicile_import SET (slot_name = NONE); \
-            DROP SUBSCRIPTION domicile_import; DROP SCHEMA domicile_import CASCADE";
-        if query_value(
-            self.client(),
-            &format!("SELECT EXISTS (SELECT {SUBSCRIPTION_SQL})"),
-        )
-        .await?
-        {
-            execute(
-                &self.context.connect(Login::Superuser).await?.client,
-                DROP_SQL,
-            )
-            .await?;
-        }
-        Ok(())
+        unsubscribe(self.client(), &self.context.socket, &self.context.database).await
     }
 
     /// Also drops the roles that a rehearsal or a policy needed under their former names.

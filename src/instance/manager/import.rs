@@ -43,7 +43,8 @@ impl Manager {
             phase: ImportPhase::Blocked,
             message: "the volumes hold an unfinished import".to_owned(),
             blockers: vec![
-                "create the store again with its spec.import, or delete its PVCs".to_owned(),
+                "delete the store, keep its PVCs, which may hold ledgers, and create it again with spec.import and without spec.restore"
+                    .to_owned(),
             ],
             ..ImportStatus::default()
         })
