@@ -16,6 +16,9 @@ use crate::wait_for_requests_to_end;
 
 const IS_EXTENDED_SQL: &str =
     "FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query_start < now() - interval '26 s'";
+const IMMEDIATE_TRIGGER: &str = "TRIGGER slow BEFORE DELETE ON customers";
+const DEFERRED_TRIGGER: &str =
+    "CONSTRAINT TRIGGER slow AFTER DELETE ON customers INITIALLY DEFERRED";
 const SLOW_CUSTOMER_SQL: &str = "FROM customers WHERE id = 'canary-0'";
 
 /// Requests the erasure of the customers with these numbers.
@@ -40,7 +43,7 @@ pub async fn exists(client: &Client, from: &str) -> bool {
 }
 
 /// Returns once the erasure of customer 0, which takes 45 seconds, has outlasted the usual timeout.
-async fn start_slow_erasure() -> (WorkerFixture, Client, BTreeMap<Uuid, TestSubject>) {
+async fn start_slow_erasure(trigger: &str) -> (WorkerFixture, Client, BTreeMap<Uuid, TestSubject>) {
     // Each rule adds 24 seconds to the timeout.
     let mut target = shop_target();
     target["system"]["erase"]
@@ -49,9 +52,14 @@ async fn start_slow_erasure() -> (WorkerFixture, Client, BTreeMap<Uuid, TestSubj
         .truncate(1);
     let fixture = WorkerFixture::new(1, &json!([target])).await;
     let shop = fixture.shop_admin().await;
-    shop.batch_execute("DROP TABLE orders, mails; INSERT INTO customers SELECT 'canary-' || g FROM generate_series(0, 20) g; \
+    // As in a store, PostgreSQL ends a statement that the worker has abandoned.
+    let sql = format!(
+        "DROP TABLE orders, mails; INSERT INTO customers SELECT 'canary-' || g FROM generate_series(0, 20) g; \
+         ALTER DATABASE shop SET client_connection_check_interval = '1s'; \
          CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(45); RETURN OLD; END'; \
-         CREATE TRIGGER slow BEFORE DELETE ON customers FOR EACH ROW WHEN (OLD.id = 'canary-0') EXECUTE FUNCTION slow()").await.unwrap();
+         CREATE {trigger} FOR EACH ROW WHEN (OLD.id = 'canary-0') EXECUTE FUNCTION slow()"
+    );
+    shop.batch_execute(&sql).await.unwrap();
     let (slow, same_batch) = (submit(&fixture, [0]).await, submit(&fixture, 1..=10).await);
     fixture.start_workers();
     wait_for_requests_to_end(&fixture, &same_batch).await;
@@ -65,7 +73,7 @@ async fn start_slow_erasure() -> (WorkerFixture, Client, BTreeMap<Uuid, TestSubj
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: waits for two timeouts"]
 async fn slow_erasure_completes_after_the_other_requests() {
-    let (fixture, shop, slow) = start_slow_erasure().await;
+    let (fixture, shop, slow) = start_slow_erasure(IMMEDIATE_TRIGGER).await;
     wait_for_requests_to_end(&fixture, &submit(&fixture, 11..=20).await).await;
     assert!(exists(&shop, SLOW_CUSTOMER_SQL).await);
     wait_for_requests_to_end(&fixture, &slow).await;
@@ -74,8 +82,16 @@ async fn slow_erasure_completes_after_the_other_requests() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: waits for two timeouts"]
+async fn slow_deferred_constraints_get_longer_timeouts() {
+    let (fixture, shop, slow) = start_slow_erasure(DEFERRED_TRIGGER).await;
+    wait_for_requests_to_end(&fixture, &slow).await;
+    assert!(!exists(&shop, SLOW_CUSTOMER_SQL).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: waits for two timeouts"]
 async fn new_hold_interrupts_a_slow_erasure() {
-    let (fixture, shop, _) = start_slow_erasure().await;
+    let (fixture, shop, _) = start_slow_erasure(IMMEDIATE_TRIGGER).await;
     let pid: i32 = shop
         .query_one(&format!("SELECT pid {IS_EXTENDED_SQL}"), &[])
         .await

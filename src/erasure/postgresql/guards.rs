@@ -1,5 +1,6 @@
 //! Reads what [`crate::guards`] and [`crate::row_keys`] need within the transaction of an erasure.
 
+use futures::join;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
@@ -144,18 +145,23 @@ impl PostgreSqlConnector {
         retained: &RetainedRows,
         guards: ErasureGuards<'_>,
     ) -> Result<(), ConnectorError> {
-        if guards.scanned.is_some() {
-            guards.check_version(&self.query_version(connection).await?)?;
-        }
-        if guards.held.is_empty() && retained.is_empty() {
-            return Ok(());
-        }
-        let run_deferred_triggers = connection
-            .session
-            .client
-            .batch_execute("SET CONSTRAINTS ALL IMMEDIATE");
-        self.await_query(run_deferred_triggers, "commit the erasure")
-            .await?;
+        let check_version = async {
+            match guards.scanned {
+                Some(_) => guards.check_version(&self.query_version(connection).await?),
+                None => Ok(()),
+            }
+        };
+        // Deferred foreign keys and triggers can take as long as the erasure. In `COMMIT`, they would
+        // have no statement timeout, and could change rows after the checks below.
+        let run_deferred = async {
+            let (client, action) = (&connection.session.client, "commit the erasure");
+            let statement = client.batch_execute("SET CONSTRAINTS ALL IMMEDIATE");
+            let result = with_timeout(self.statement_timeout(), statement, action).await?;
+            result.map_err(|e| ConnectorError::from_postgres(&e, action))
+        };
+        // Both statements are pipelined in one round trip.
+        let (checked, deferred) = join!(check_version, run_deferred);
+        checked.and(deferred)?;
         let committed = self.read_committed_held_rows(guards).await?;
         if !committed.is_empty() {
             let remaining = self.read_held_rows(connection, transaction, guards).await?;
