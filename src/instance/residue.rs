@@ -23,8 +23,8 @@
 //!
 //! All work runs in background tasks. The manager's control loop only starts tasks and collects
 //! their results, so the cleanup never delays that loop, a commit or a failover. This module does
-//! not modify PostgreSQL's files directly or read row content. It is idle in a store without
-//! workflows, and while nothing is written.
+//! not modify PostgreSQL's files directly or read row content. Apart from promised rewrites, it
+//! is idle in a store without workflows, and while nothing is written.
 
 mod cleanup;
 mod cooldown;

@@ -208,13 +208,19 @@ async fn large_table_is_rewritten_only_in_the_window() {
         .await
         .unwrap_err();
 
+    // The promise outlives the table's rule, and then the workflow.
+    request_access(&fixture, consumers_access(Vec::new()));
     set_spec(&fixture, &json!({"maintenanceWindow": null}));
     wait_until("the broken promise is reported", async || {
         format!("{:?}", fixture.instance_status(1).rights_troubles).contains("now disabled")
     })
     .await;
 
+    node.stop().await;
+    request_access(&fixture, Vec::new());
     set_window("0 * * * *");
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
     wait_until("the table is rewritten", async || !has_residue(&node).await).await;
 }
 

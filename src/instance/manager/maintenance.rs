@@ -27,6 +27,7 @@ use crate::postgres::volume_growth::{GrowthTracker, VolumeUsage};
 use crate::postgres::{roles, server_status, settings, wal_size};
 use crate::replication::unauthorized_clients::UnauthorizedClientDetector;
 use crate::{agent, declared, drills, import, residue, workflows};
+use domicile_api::privacy_data_store::TableRewrites;
 
 const WAL_SIZE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a standby must be without a WAL stream before PostgreSQL's error is reported.
@@ -481,7 +482,11 @@ impl Manager {
         let desired = self.store_cache.store.as_deref().map(|store| {
             workflows::DesiredAccess::from_store(store).during_import(self.maintenance.is_importing)
         });
-        let Some(desired) = desired.filter(|w| !w.workflows.is_empty()) else {
+        let store = self.store_cache.store.as_deref();
+        let window = store.and_then(|store| store.spec.maintenance_window.as_ref());
+        // A deleted workflow may have promised a rewrite.
+        let rewrites = window.is_some_and(|w| w.rewrite_tables == TableRewrites::AfterErasure);
+        let Some(desired) = desired.filter(|w| rewrites || !w.workflows.is_empty()) else {
             self.maintenance.residue = residue::ResidueCleaner::default();
             return;
         };
@@ -494,12 +499,7 @@ impl Manager {
             RunMode::Primary => {
                 let headroom = self.write_headroom(server_status);
                 let cleaner = &mut self.maintenance.residue;
-                cleaner.set_window(
-                    self.store_cache
-                        .store
-                        .as_ref()
-                        .and_then(|store| store.spec.maintenance_window.as_ref()),
-                );
+                cleaner.set_window(window);
                 cleaner.tick(
                     &desired,
                     &socket,

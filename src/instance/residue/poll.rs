@@ -35,8 +35,9 @@ const ERASURE_COUNT_SQL: &str = "SELECT coalesce(sum(pg_stat_get_function_calls(
     FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname = 'domicile' AND p.proname = 'replayed'";
 
 /// Describes the listed tables and all tables that an erasure reaches from them: partitions,
-/// inheritance children, and tables that foreign key actions delete from or update. The size of the
-/// tables in `$4` is estimated, because a rewrite may have locked them.
+/// inheritance children, and tables that foreign key actions delete from or update. Also
+/// describes the tables whose relfilenode is in `$5`. The size of the tables in `$4` is estimated,
+/// because a rewrite may have locked them.
 const AFFECTED_TABLES_SQL: &str = "WITH RECURSIVE reached(oid, workflow) AS ( \
       SELECT c.oid, w.workflow FROM unnest($1::text[], $2::text[], $3::text[]) AS w(schema, name, workflow) \
       JOIN pg_namespace n ON n.nspname = w.schema::name \
@@ -48,11 +49,12 @@ const AFFECTED_TABLES_SQL: &str = "WITH RECURSIVE reached(oid, workflow) AS ( \
         WHERE k.contype = 'f' AND k.confrelid = r.oid AND k.confdeltype IN ('c', 'n', 'd')) next) \
     SELECT c.oid, format('%I.%I', n.nspname, c.relname), c.relkind::text, \
         CASE WHEN c.oid = ANY ($4) THEN c.relpages * 8192::bigint ELSE pg_total_relation_size(c.oid) END, \
-      pg_stat_get_tuples_deleted(c.oid) + pg_stat_get_tuples_updated(c.oid), array_agg(r.workflow), \
+      pg_stat_get_tuples_deleted(c.oid) + pg_stat_get_tuples_updated(c.oid), array_remove(array_agg(r.workflow), NULL), \
       EXISTS (SELECT FROM pg_inherits i WHERE i.inhparent = c.oid), c.relfilenode, \
       EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisunique AND i.indisvalid AND i.indimmediate \
         AND i.indpred IS NULL AND i.indexprs IS NULL) \
-    FROM reached r JOIN pg_class c ON c.oid = r.oid JOIN pg_namespace n ON n.oid = c.relnamespace \
+    FROM (TABLE reached UNION SELECT oid, NULL FROM pg_class WHERE relfilenode = ANY ($5)) r \
+    JOIN pg_class c ON c.oid = r.oid JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.relkind IN ('r', 'p', 'm') AND c.relpersistence <> 't' AND c.relispopulated GROUP BY c.oid, n.nspname";
 
 /// Updates `tracker` with new erasures, and runs the short jobs that are due. Returns the long
@@ -68,7 +70,15 @@ pub async fn poll_and_clean(
     poll_interval: Duration,
 ) -> anyhow::Result<Vec<CleanupJob>> {
     let mut long_jobs = Vec::new();
-    if desired.workflows.iter().all(|w| w.tables.is_empty()) {
+    let loaded = match tracker.saved_schedule {
+        Some(_) => None,
+        None => Some(read_rewrite_schedule(socket, &desired.database).await?),
+    };
+    // A promised rewrite outlives the rule, partition or workflow that led to it.
+    let mut promised = tracker.rewrite_schedule();
+    promised.extend(loaded.iter().chain(&tracker.saved_schedule).flatten());
+    if promised.is_empty() && desired.workflows.iter().all(|w| w.tables.is_empty()) {
+        tracker.resume_rewrites(&[], promised);
         return Ok(long_jobs);
     }
     let connection = connect(socket, &desired.database).await?;
@@ -89,12 +99,15 @@ pub async fn poll_and_clean(
     if !needs_inspection {
         return reset_result.map(|()| long_jobs);
     }
-    let tables = read_affected_tables(client, desired, running_oids).await?;
+    let tables = read_affected_tables(client, desired, running_oids, &promised).await?;
     if running_oids.is_empty() {
         tracker.has_rewrite_space = tables.iter().all(|table| headroom.fits(table.bytes));
     }
     tracker.observe(&tables, erasure_count, xid_horizon, Instant::now());
-    let sync_result = sync_rewrite_schedule(tracker, &tables, socket, &desired.database).await;
+    if let Some(schedule) = loaded {
+        tracker.resume_rewrites(&tables, schedule);
+    }
+    let save_result = save_rewrite_schedule(tracker, socket, &desired.database).await;
     // Do this before the jobs below rebuild more statistics.
     clean_statistics(client, socket, tracker, poll_interval).await?;
     let mut rewritten_bytes = 0;
@@ -134,46 +147,45 @@ pub async fn poll_and_clean(
             long_jobs.push(job);
         }
     }
-    reset_result.and(sync_result).map(|()| long_jobs)
+    reset_result.and(save_result).map(|()| long_jobs)
+}
+
+async fn read_rewrite_schedule(
+    socket: &PostgresSocket,
+    database: &str,
+) -> anyhow::Result<RewriteSchedule> {
+    const EXISTS_SQL: &str = "SELECT WHERE to_regclass('public.domicile_rewrites') IS NOT NULL";
+    const READ_SQL: &str = "SELECT coalesce((SELECT schedule FROM public.domicile_rewrites WHERE database = $1), '{}')";
+    let connection = connect(socket, "postgres").await?;
+    let table = connection.client.query_opt(EXISTS_SQL, &[]).await;
+    if table.map_err(|e| redact_error(&e))?.is_none() {
+        return Ok(RewriteSchedule::new());
+    }
+    let row = connection.client.query_one(READ_SQL, &[&database]).await;
+    let schedule = row.map_err(|e| redact_error(&e))?.try_get(0)?;
+    Ok(serde_json::from_value(schedule)?)
 }
 
 /// Keeps the schedule in a replicated table, so that no restart or failover hides a missed rewrite.
-async fn sync_rewrite_schedule(
+async fn save_rewrite_schedule(
     tracker: &mut CleanupTracker,
-    tables: &[TableInfo],
     socket: &PostgresSocket,
     database: &str,
 ) -> anyhow::Result<()> {
     const CREATE_SQL: &str = "CREATE TABLE IF NOT EXISTS public.domicile_rewrites (database text PRIMARY KEY, schedule jsonb)";
-    const EXISTS_SQL: &str = "SELECT WHERE to_regclass('public.domicile_rewrites') IS NOT NULL";
-    const READ_SQL: &str = "SELECT coalesce((SELECT schedule FROM public.domicile_rewrites WHERE database = $1), '{}')";
     const WRITE_SQL: &str = "INSERT INTO public.domicile_rewrites VALUES ($1, $2) ON CONFLICT (database) DO UPDATE SET schedule = $2";
-    let schedule = tracker.rewrite_schedule();
-    if tracker.saved_schedule.as_ref() == Some(&schedule) {
+    let (schedule, saved) = (tracker.rewrite_schedule(), tracker.saved_schedule.as_ref());
+    if saved.is_none_or(|saved| *saved == schedule) {
         return Ok(());
     }
     let connection = connect(socket, "postgres").await?;
-    let client = &connection.client;
-    if tracker.saved_schedule.is_none() {
-        let mut saved = RewriteSchedule::new();
-        if client
-            .query_opt(EXISTS_SQL, &[])
-            .await
-            .map_err(|e| redact_error(&e))?
-            .is_some()
-        {
-            let row = client.query_one(READ_SQL, &[&database]).await;
-            saved = serde_json::from_value(row.map_err(|e| redact_error(&e))?.try_get(0)?)?;
-        }
-        tracker.resume_rewrites(tables, saved);
-    } else {
-        execute(client, CREATE_SQL).await?;
-        client
-            .execute(WRITE_SQL, &[&database, &serde_json::to_value(&schedule)?])
-            .await
-            .map_err(|e| redact_error(&e))?;
-        tracker.saved_schedule = Some(schedule);
-    }
+    execute(&connection.client, CREATE_SQL).await?;
+    connection
+        .client
+        .execute(WRITE_SQL, &[&database, &serde_json::to_value(&schedule)?])
+        .await
+        .map_err(|e| redact_error(&e))?;
+    tracker.saved_schedule = Some(schedule);
     Ok(())
 }
 
@@ -230,6 +242,7 @@ async fn read_affected_tables(
     client: &Client,
     desired: &DesiredAccess,
     running_oids: &BTreeSet<u32>,
+    promised: &RewriteSchedule,
 ) -> anyhow::Result<Vec<TableInfo>> {
     let mut schemas = Vec::new();
     let mut names = Vec::new();
@@ -249,7 +262,13 @@ async fn read_affected_tables(
     let rows = client
         .query(
             AFFECTED_TABLES_SQL,
-            &[&schemas, &names, &workflows, &Vec::from_iter(running_oids)],
+            &[
+                &schemas,
+                &names,
+                &workflows,
+                &Vec::from_iter(running_oids),
+                &Vec::from_iter(promised.keys()),
+            ],
         )
         .await
         .map_err(|e| redact_error(&e))?;
@@ -257,7 +276,11 @@ async fn read_affected_tables(
         .map(|row| {
             let kind: String = row.try_get(2)?;
             let bytes: Option<i64> = row.try_get(3)?;
-            let workflows: Vec<String> = row.try_get(5)?;
+            let mut workflows: Vec<String> = row.try_get(5)?;
+            // Any workflow may have promised the rewrite of a table that no rule reaches any longer.
+            if workflows.is_empty() {
+                workflows.extend(desired.workflows.iter().map(|w| w.workflow.clone()));
+            }
             Ok(TableInfo {
                 oid: row.try_get(0)?,
                 name: row.try_get(1)?,
