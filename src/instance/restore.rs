@@ -248,7 +248,15 @@ async fn restore(
         .as_ref()
         .or(is_outdated.then_some(&mounted))
     {
-        let context = RestoreContext { mounted, ..context };
+        let tools = &JobContext {
+            progress: progress.for_ledger_copy(),
+            ..tools.clone()
+        };
+        let context = RestoreContext {
+            tools,
+            mounted,
+            ..context
+        };
         latest_ledgers =
             Some(Box::pin(ledgers::dump_latest(&context, &selected, &request.database)).await?);
     }

@@ -27,6 +27,9 @@ pub struct Progress {
     pub total_bytes: u64,
     /// The time that the stage has taken so far.
     pub elapsed_seconds: u64,
+    /// Whether a restore is making the temporary copy for its ledgers, which the actual copy follows.
+    #[serde(default)]
+    pub is_ledger_copy: bool,
 }
 
 impl fmt::Display for Progress {
@@ -37,6 +40,9 @@ impl fmt::Display for Progress {
             u128::from(self.total_bytes.max(self.done_bytes).max(1)),
         );
         let (percent, mebibytes) = (done * 100 / total, total.div_ceil(1 << 20));
+        if self.is_ledger_copy {
+            f.write_str("pass 1 of 2, for the ledgers: ")?;
+        }
         match self.stage {
             Stage::Copy => write!(f, "copied {percent}% of {mebibytes} MiB")?,
             Stage::WalReplay => write!(f, "replayed {percent}% of at most {mebibytes} MiB of WAL")?,
@@ -60,11 +66,23 @@ struct Measurement {
 
 /// The latest progress of a job. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct ProgressMeter(Arc<Mutex<Option<Measurement>>>);
+pub struct ProgressMeter {
+    latest: Arc<Mutex<Option<Measurement>>>,
+    is_ledger_copy: bool,
+}
 
 impl ProgressMeter {
+    /// Returns a clone whose measurements have [`Progress::is_ledger_copy`].
+    #[must_use]
+    pub fn for_ledger_copy(&self) -> Self {
+        Self {
+            is_ledger_copy: true,
+            ..self.clone()
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Option<Measurement>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn record(&self, stage: Stage, done_bytes: u64, total_bytes: u64) {
@@ -80,6 +98,7 @@ impl ProgressMeter {
             done_bytes,
             total_bytes,
             elapsed_seconds: (now - started_at).as_secs(),
+            is_ledger_copy: self.is_ledger_copy,
         };
         *latest = Some(Measurement {
             progress,
@@ -137,6 +156,18 @@ mod tests {
             meter.record(stage, mebibytes << 20, 1000 << 20);
             assert_eq!(meter.get().unwrap().to_string(), expected);
         }
+    }
+
+    #[test]
+    fn announces_the_second_pass_of_a_restore() {
+        let meter = ProgressMeter::default();
+        meter
+            .for_ledger_copy()
+            .record(Stage::Copy, 1 << 20, 1 << 20);
+        let text = || meter.get().unwrap().to_string();
+        assert_eq!(text(), "pass 1 of 2, for the ledgers: copied 100% of 1 MiB");
+        meter.record(Stage::Copy, 0, 1 << 20);
+        assert_eq!(text(), "copied 0% of 1 MiB");
     }
 
     #[tokio::test(start_paused = true)]
