@@ -153,6 +153,16 @@ async fn move_out(fixture: &Fixture, node: &Node) -> String {
         server.dir.path().display(),
         postgres_server::PORT
     );
+    // The destination's superuser need not be named postgres.
+    for (user, sql) in [
+        ("postgres", "CREATE ROLE helper SUPERUSER LOGIN"),
+        ("helper", "ALTER ROLE postgres RENAME TO admin"),
+    ] {
+        psql(&format!("{address} user={user} dbname=postgres"), sql)
+            .await
+            .unwrap();
+    }
+    node.sql("CREATE ROLE readers ROLE app").await.unwrap();
     let commands = code_block(include_str!("../../docs/moving-out.md"), "sh", 1);
     let script = format!(
         "PATH={}:$PATH; store() {{ \"$@\" -h {} -p {PORT} -U postgres; }}\n{commands}",
@@ -161,7 +171,10 @@ async fn move_out(fixture: &Fixture, node: &Node) -> String {
     );
     let output = Command::new("sh")
         .args(["-ec", &script])
-        .env("DESTINATION", format!("{address} user=postgres"))
+        .env(
+            "DESTINATION",
+            format!("{address} user=admin dbname=postgres"),
+        )
         .current_dir(server.dir.path())
         .output()
         .await
@@ -575,20 +588,20 @@ async fn roles_from_the_provider_guides_can_import() {
         "sql",
         0,
     );
+    let cloudnativepg = format!("{cloudnativepg}; SET ROLE app; {CUSTOMERS_SQL}");
     // On RDS, membership in `rds_replication` takes the place of the attribute.
+    let rds_guide = |index| code_block(include_str!("../../docs/import-rds.md"), "sql", index);
     let rds = format!(
-        "CREATE ROLE rds_replication; CREATE ROLE master CREATEROLE; GRANT rds_replication, pg_signal_backend, app TO master WITH ADMIN OPTION; \
-         SET ROLE master; {} RESET ROLE; ALTER ROLE importer REPLICATION",
-        code_block(include_str!("../../docs/import-rds.md"), "sql", 0)
+        "CREATE ROLE rds_replication; CREATE ROLE master CREATEROLE CREATEDB; GRANT rds_replication, pg_signal_backend TO master WITH ADMIN OPTION; \
+         REASSIGN OWNED BY app TO master; DROP ROLE app; \
+         SET ROLE master; {CUSTOMERS_SQL}; {} {} RESET ROLE; ALTER ROLE importer REPLICATION",
+        rds_guide(0),
+        rds_guide(1)
     );
     for sql in [cloudnativepg, rds] {
         let fixture = Fixture::new(1, "Preferred");
         let source = Source::start(&fixture, "").await;
-        source
-            .admin(&format!(
-                "DROP ROLE importer; {sql}; SET ROLE app; {CUSTOMERS_SQL}"
-            ))
-            .await;
+        source.admin(&format!("DROP ROLE importer; {sql}")).await;
         source.import_into(&fixture, json!({"until": "CutOver"}));
         let node = fixture.start(1);
         fixture.wait_for_phase(Completed).await;
