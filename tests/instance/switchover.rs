@@ -1,4 +1,4 @@
-//! Tests a requested switchover to a standby that is slower than the old primary.
+//! Tests a requested switchover with a slow checkpoint, to a standby that is slower than the old primary.
 
 use domicile::api::labels::PROMOTE;
 use domicile::api::privacy_data_store::InstanceRole;
@@ -12,10 +12,9 @@ use crate::fixture::writer::Writer;
 use crate::fixture::*;
 use crate::with_timeout;
 
-/// Returns the standby's startup process, which replays WAL.
-async fn startup_process(standby: &Node) -> ProcessId {
-    let pid = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'";
-    ProcessId::from_pid(standby.sql(pid).await.unwrap().parse().unwrap()).unwrap()
+async fn find_process(node: &Node, backend_type: &str) -> ProcessId {
+    let pid = format!("SELECT pid FROM pg_stat_activity WHERE backend_type = '{backend_type}'");
+    ProcessId::from_pid(node.sql(&pid).await.unwrap().parse().unwrap()).unwrap()
 }
 
 /// Returns the primary's timeline, which increases with every promotion.
@@ -45,12 +44,22 @@ async fn slow_switchover_target_is_promoted_on_first_attempt() {
 
         // The target receives all WAL, but cannot vote as a data-bearing voter until it has
         // replayed it.
-        let replay = startup_process(node(target)).await;
+        let replay = find_process(node(target), "startup").await;
         replay.signal(Signal::SIGSTOP).unwrap();
+        let checkpointer = find_process(node(old), "checkpointer").await;
+        checkpointer.signal(Signal::SIGSTOP).unwrap();
         fixture.update_store(|o| {
             let annotations = o.metadata.annotations.get_or_insert_default();
             annotations.insert(PROMOTE.to_owned(), node(target).config.instance.clone());
         });
+        // A shutdown would have been forced by now.
+        let sql = "SELECT count(*) FROM pg_stat_activity WHERE query = 'CHECKPOINT' AND state = 'active' \
+            AND query_start < now() - interval '6 s' AND NOT pg_is_in_recovery()";
+        wait_until("the primary serves during a slow checkpoint", async || {
+            node(old).sql(sql).await.as_deref() == Ok("1")
+        })
+        .await;
+        checkpointer.signal(Signal::SIGCONT).unwrap();
         wait_until(
             "the old primary waits for the target to be elected",
             async || {

@@ -257,9 +257,15 @@ fn start_failure(pod: &Pod, now: Timestamp) -> Option<RestoreTestResult> {
         .0
         .checked_add(START_TIMEOUT)
         .ok()?;
-    (pod.status.as_ref()?.phase.as_deref() == Some("Pending") && deadline < now).then(|| RestoreTestResult {
-finished_at: ceil_to_second(deadline), passed: false, record: None, lost_seconds: None,
-message: Some("the restore test Pod did not start within 24 hours; check that a node and a volume are available for it".to_owned()), })
+    let is_pending = pod.status.as_ref()?.phase.as_deref() == Some("Pending");
+    let message = "the restore test Pod did not start within 24 hours; check that a node and a volume are available for it";
+    (is_pending && deadline < now).then(|| RestoreTestResult {
+        finished_at: ceil_to_second(deadline),
+        passed: false,
+        record: None,
+        lost_seconds: None,
+        message: Some(message.to_owned()),
+    })
 }
 
 /// Returns the result of the test if its pod has terminated.
@@ -392,6 +398,19 @@ mod tests {
 
     fn at(text: &str) -> Timestamp {
         text.parse().unwrap()
+    }
+
+    #[test]
+    fn only_a_pod_that_never_starts_times_out() {
+        for (phase, now, fails) in [
+            ("Pending", "2026-01-01T23:00:00Z", false),
+            ("Pending", "2026-01-02T01:00:00Z", true),
+            ("Running", "2026-01-09T00:00:00Z", false),
+        ] {
+            let pod = json!({"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"}, "status": {"phase": phase}});
+            let result = start_failure(&serde_json::from_value(pod).unwrap(), at(now));
+            assert_eq!(result.map(|result| result.passed), fails.then_some(false));
+        }
     }
 
     #[test]

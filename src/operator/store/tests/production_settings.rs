@@ -6,6 +6,7 @@ use serde_json::{Value, from_value, json};
 
 use super::world::{World, sample_world};
 use domicile_api::conditions::{HARDENED, READY};
+use domicile_ledger::migrate::SCHEMA_VERSION;
 
 fn set_spec(world: &mut World, field: &str, value: Value) {
     world.update_store(|store| {
@@ -50,6 +51,43 @@ fn operator_upgrade_waits_for_the_window_or_a_change_of_the_spec() {
             world.settle();
         }
         assert_ne!(pod_uids(&world), before);
+    }
+}
+
+#[test]
+fn unready_instances_and_outdated_ledgers_do_not_wait_for_the_window() {
+    for (is_ready, ledger_schema, waits) in [
+        (true, SCHEMA_VERSION, true),
+        (true, SCHEMA_VERSION - 1, false),
+        (false, SCHEMA_VERSION, false),
+    ] {
+        let mut world = sample_world();
+        set_spec(
+            &mut world,
+            "maintenanceWindow",
+            json!({"schedule": "0 3 * * *"}),
+        );
+        world.settings.image = "domicile:next".into();
+        world.update_store(|store| {
+            let status = store.status.as_mut().unwrap();
+            status.rights = from_value(json!([{"workflow": "w", "ledger": true}])).unwrap();
+            for instance in &mut status.instances {
+                instance.ledger_schema = Some(ledger_schema);
+            }
+        });
+        if !is_ready {
+            let standby = world.observed.workload.pods.last_mut().unwrap();
+            standby.status.as_mut().unwrap().conditions = None;
+        }
+        let before = pod_uids(&world);
+        for step in &world.plan().steps {
+            world.execute(step);
+        }
+        assert_eq!(
+            pod_uids(&world) == before,
+            waits,
+            "{is_ready} {ledger_schema}"
+        );
     }
 }
 
