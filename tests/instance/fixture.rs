@@ -451,6 +451,7 @@ fn merge_status_patch(store: &Mutex<PrivacyDataStore>, patch: &StatusPatch) -> b
             let new = InstanceStatus {
                 may_be_primary: entry.may_be_primary,
                 leaving: entry.leaving,
+                region: entry.region.clone(),
                 ..patch.entry.clone()
             };
             let differs = *entry != new;

@@ -10,6 +10,8 @@ use domicile::backup::bucket::BackupBucket;
 use domicile::backup::layout::{WalObject, segment_name};
 use domicile::backup::wal_listing::WalListing;
 use domicile::operator::backup::location::LocationController;
+use domicile::operator::backup::store::restore::query_progress;
+use serde_json::json;
 
 use crate::backup::{WAL_SEGMENT_BYTES, wait_for_archive};
 use crate::backup_controllers::fixture::{OperatorFixture, SECRETS_PATH};
@@ -160,12 +162,7 @@ async fn backup_and_restore_outlast_resets_and_an_outage() {
     backups.access = minio.clone();
     let node = fixture.start(1);
     fixture.wait_for_ready(1).await;
-    node.app_sql(
-        "CREATE TABLE customer AS SELECT sha512(g::text::bytea) FROM generate_series(1, 2000000) g",
-    )
-    .await
-    .unwrap();
-    wait_for_archive(&node, &backups.wait_for_lineage().await).await;
+    let lineage = backups.wait_for_lineage().await;
     // Memory that earlier backups left behind once crashed the archiver during an outage.
     let archiver = archiver_status(&node);
     let reserved_kib = || {
@@ -180,7 +177,14 @@ async fn backup_and_restore_outlast_resets_and_an_outage() {
             .parse::<u64>()
             .unwrap()
     };
+    // Sampled before any load, because WAL uploads make the heap swing by 50 MiB.
     let initial_kib = reserved_kib();
+    node.app_sql(
+        "CREATE TABLE customer AS SELECT sha512(g::text::bytea) FROM generate_series(1, 2000000) g",
+    )
+    .await
+    .unwrap();
+    wait_for_archive(&node, &lineage).await;
     proxy.traffic.reset_every.store(5 * CHUNK_BYTES, Relaxed);
     let outage = async {
         proxy
@@ -190,15 +194,27 @@ async fn backup_and_restore_outlast_resets_and_an_outage() {
     };
     let (_, status) = tokio::join!(backups.take_base_backup(&fixture, "s-1"), outage);
     assert_eq!(status.failed_backup, None);
-    assert!(reserved_kib() < initial_kib + (48 << 10));
+    // The other half of the archiver's limit must be free for the next backup's seven chunks.
+    let growth_mib = reserved_kib().saturating_sub(initial_kib) >> 10;
+    assert!(growth_mib < 128, "{growth_mib} MiB");
     assert!(status.backup_progress.unwrap().starts_with("copied "));
 
     backups.access = proxy.access.clone();
-    let restore = Box::pin(backups.restore_and_start(RecoveryTarget::Latest, &[]));
-    let ((_fixture, restored, _), ()) = tokio::join!(
-        restore,
-        proxy.interrupt_after(CHUNK_BYTES, Duration::from_secs(40))
+    let destination = Fixture::new(1, "Preferred");
+    let pod = json!({"status": {"podIP": destination.address(1), "initContainerStatuses": [
+        {"name": "restore", "state": {"running": {}}, "image": "", "imageID": "", "ready": false, "restartCount": 0}]}});
+    let pods = [serde_json::from_value(pod).unwrap()];
+    let (record, (), _) = tokio::join!(
+        Box::pin(backups.restore(&destination, RecoveryTarget::Latest, &[])),
+        proxy.interrupt_after(CHUNK_BYTES, Duration::from_secs(40)),
+        wait_until("the operator reads the restore's progress", async || {
+            let progress = query_progress(&pods).await;
+            progress.is_some_and(|progress| progress.to_string().starts_with("copied "))
+        })
     );
+    record.unwrap();
+    let restored = destination.start(1);
+    destination.wait_for_ready(1).await;
     assert_eq!(
         restored
             .app_sql("SELECT count(*) FROM customer")
@@ -207,6 +223,37 @@ async fn backup_and_restore_outlast_resets_and_an_outage() {
         "2000000"
     );
     assert!(proxy.traffic.resets.load(Relaxed) >= 2);
+}
+
+#[tokio::test]
+#[ignore = "make soak: clones a standby"]
+async fn clone_from_another_region_is_compressed_and_reports_progress() {
+    // The wrapper records its arguments, and then waits until the test has removed them.
+    const SCRIPT: &str = r#"ln -s "$1"/* . && rm pg_basebackup && printf '#!/bin/sh
+        %s/pg_basebackup "$@" || exit; cd %s; echo "$@" >arguments; while [ -e arguments ]; do sleep 0.1; done
+        ' "$1" "$PWD" >pg_basebackup && chmod +x pg_basebackup"#;
+    let mut fixture = Fixture::new(2, "Preferred");
+    let dir = fixture.dir.path().join("bin");
+    std::fs::create_dir(&dir).unwrap();
+    let mut shell = std::process::Command::new("sh");
+    shell.args(["-c", SCRIPT, "sh"]).arg(&fixture.bin_dir);
+    assert!(shell.current_dir(&dir).status().unwrap().success());
+    fixture.bin_dir.clone_from(&dir);
+    fixture.update_store(|store| {
+        for instance in &mut store.status.as_mut().unwrap().instances {
+            instance.region = Some(format!("region-of-{}", instance.name));
+        }
+    });
+    let _nodes = [fixture.start(1), fixture.start(2)];
+    let read_arguments = || std::fs::read_to_string(dir.join("arguments")).unwrap_or_default();
+    wait_until("the clone reports its progress", async || {
+        let message = fixture.instance_status(2).message.unwrap_or_default();
+        message.contains("from primary s-1: copied ") && !read_arguments().is_empty()
+    })
+    .await;
+    assert!(read_arguments().contains("--compress server-zstd"));
+    std::fs::remove_file(dir.join("arguments")).unwrap();
+    fixture.wait_for_ready(2).await;
 }
 
 /// Forwards a request to MinIO. A listing that ends in a lineage's WAL continues with `pages` of simulated segments.
@@ -231,8 +278,14 @@ async fn extend_listing(
         tokio::time::sleep(PAGE_LATENCY).await;
         let now = jiff::Timestamp::now();
         let objects = Vec::from_iter((2..1002).map(|index| {
-let name = WalObject { term: 1, file: segment_name(1, page * 1000 + index, WAL_SEGMENT_BYTES), partial_len: None }.name();
-format!("<Contents><Key>p/n/s/u-1_00000001/{name}</Key><Size>1</Size><LastModified>{now}</LastModified></Contents>") }));
+            let object = WalObject {
+                term: 1,
+                file: segment_name(1, page * 1000 + index, WAL_SEGMENT_BYTES),
+                partial_len: None,
+            };
+            let key = format!("<Key>p/n/s/u-1_00000001/{}</Key>", object.name());
+            format!("<Contents>{key}<Size>1</Size><LastModified>{now}</LastModified></Contents>")
+        }));
         let next = if page + 1 < pages {
             continuation(page + 1)
         } else {

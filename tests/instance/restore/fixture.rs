@@ -243,6 +243,7 @@ impl BackupFixture {
         ] {
             command.arg(option).arg(path);
         }
+        command.arg(format!("--address={}", destination.address(1)));
         let output = command.kill_on_drop(true).output().await.unwrap();
         println!("{}", String::from_utf8_lossy(&output.stdout));
         let report = std::fs::read_to_string(report).unwrap();
