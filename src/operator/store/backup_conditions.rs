@@ -86,7 +86,7 @@ pub fn backed_up_condition(store: &PrivacyDataStore) -> Option<ConditionDraft> {
     }
     let imported_at = store.status.as_ref().and_then(|s| s.imported_at.as_ref());
     let has_backup = !backup_status.backups.is_empty();
-    if has_backup && store.spec.import.is_some() && imported_at.is_none() {
+    if has_backup && super::import::is_unfinished(store) {
         let message =
             "backups work, and point-in-time recovery will be possible from the import's cutover";
         return Some(ConditionDraft::new(

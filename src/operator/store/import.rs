@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::recorded_status::instance_status;
 use super::step::Step;
-use domicile_api::conditions::{ConditionDraft, IMPORTED, reasons};
+use domicile_api::conditions::{AVAILABLE, ConditionDraft, IMPORTED, reasons};
 use domicile_api::privacy_data_store::{ImportPhase, ImportStatus};
 use domicile_api::{PrivacyDataStore, names};
 use domicile_rules::import::CANCEL_SQL;
@@ -34,7 +34,18 @@ pub fn status(store: &PrivacyDataStore) -> Option<ImportStatus> {
             c.message.clone(),
         ))
     });
-    let reported = reported.filter(|status| opened.is_none() || is_open(status));
+    // The last report of a lost primary would show no lag while the source piles up WAL.
+    let has_no_primary = recorded.is_some_and(|s| {
+        let mut conditions = s.conditions.iter();
+        conditions.any(|c| c.type_ == AVAILABLE && c.reason == reasons::NO_PRIMARY)
+    });
+    let reported = reported.filter(|status| match status.phase {
+        _ if opened.is_some() => is_open(status),
+        ImportPhase::Copying | ImportPhase::Synchronizing | ImportPhase::Synchronized => {
+            !has_no_primary
+        }
+        _ => true,
+    });
     let (phase, message) = opened.unwrap_or_else(|| {
         let is_cutting_over =
             earlier.is_some_and(|c| c.reason == ImportPhase::CuttingOver.reason());
@@ -57,6 +68,13 @@ pub fn status(store: &PrivacyDataStore) -> Option<ImportStatus> {
 #[must_use]
 pub fn is_open(status: &ImportStatus) -> bool {
     ImportPhase::OPEN.contains(&status.phase)
+}
+
+/// Returns whether the application database is, or will be, an import's unfinished copy.
+#[must_use]
+pub fn is_unfinished(store: &PrivacyDataStore) -> bool {
+    let imported_at = store.status.as_ref().and_then(|s| s.imported_at.as_ref());
+    imported_at.is_none() && status(store).is_some()
 }
 
 /// Returns the next whole second if an import has opened the store.
@@ -131,4 +149,42 @@ pub fn release_source(store: &PrivacyDataStore, now: Timestamp) -> Option<Vec<St
             }]
         },
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn store(has_import: bool, phase: &str, availability: &str) -> PrivacyDataStore {
+        let import = json!({"uriFrom": {"secretKeyRef": {"name": "s", "key": "uri"}}});
+        let available = json!({"type": AVAILABLE, "status": "False", "reason": availability, "message": "",
+            "lastTransitionTime": "2026-01-01T00:00:00Z"});
+        let store = json!({"metadata": {}, "spec": {
+            "residencyPolicyRef": {"name": "p"}, "placement": [], "storage": {"size": "1Gi"}, "import": has_import.then_some(import)},
+            "status": {"primary": "s-1", "conditions": [available],
+                "instances": [{"name": "s-1", "import": {"phase": phase, "message": "", "lagSeconds": 0}}]}});
+        serde_json::from_value(store).unwrap()
+    }
+
+    #[test]
+    fn lost_primary_is_not_synchronized() {
+        for (availability, expected) in [
+            (reasons::NO_PRIMARY, (ImportPhase::Checking, None)),
+            (
+                reasons::STANDBYS_MISSING,
+                (ImportPhase::Synchronized, Some(0)),
+            ),
+        ] {
+            let status = status(&store(true, "Synchronized", availability)).unwrap();
+            assert_eq!((status.phase, status.lag_seconds), expected);
+        }
+    }
+
+    #[test]
+    fn restored_copy_is_unfinished_without_an_import_in_the_spec() {
+        for (phase, expected) in [("Blocked", true), ("Completed", false)] {
+            let store = store(false, phase, reasons::AS_SPECIFIED);
+            assert_eq!(is_unfinished(&store), expected);
+        }
+    }
 }

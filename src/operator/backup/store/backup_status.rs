@@ -20,6 +20,7 @@ use crate::common::context::{Context, call_api};
 use crate::common::effective_policy::Problem;
 use crate::common::owned_objects::{is_conflict, is_not_found};
 use crate::common::status_patch::apply_status;
+use crate::store::import;
 
 const FIELD_MANAGER: &str = "domicile-backup";
 /// Maximum number of base backups, and of restorable ranges, in the status.
@@ -139,17 +140,16 @@ pub fn fill_from_inventory(status: &mut BackupStatus, inventory: &BackupInventor
 /// Removes the time of the store's import from the recovery window, because a restore refuses it.
 pub fn exclude_import(status: &mut BackupStatus, store: &PrivacyDataStore) {
     let imported_at = store.status.as_ref().and_then(|s| s.imported_at.clone());
-    if imported_at.is_none() && store.spec.import.is_none() {
+    if imported_at.is_none() && !import::is_unfinished(store) {
         return;
     }
-    // Earlier ranges belong to a former store of the same name.
-    let created_at = store.metadata.creation_timestamp.as_ref().map(|at| at.0);
+    // The ranges of a former store of the same name are usually those of an earlier attempt.
     status.spans.retain_mut(|span| match &imported_at {
         Some(at) if span.to >= *at => {
             span.from.0 = span.from.0.max(at.0);
             true
         }
-        _ => Some(span.to.0) < created_at,
+        _ => false,
     });
     status.earliest = status
         .earliest
@@ -228,10 +228,16 @@ mod tests {
             (Some(3), window(3)),
             (Some(6), json!({"earliest": at(6)})),
         ] {
-            let store = json!({"metadata": {}, "status": {"importedAt": imported_at.map(at)}, "spec": {
-    "residencyPolicyRef": {"name": "p"}, "placement": [], "storage": {"size": "1Gi"},
-    "import": {"uriFrom": {"secretKeyRef": {"name": "s", "key": "uri"}}}}});
-            let mut status = serde_json::from_value(window(2)).unwrap();
+            let store = json!({"metadata": {"creationTimestamp": "2026-11-22T01:00:00Z"}, "status": {"importedAt": imported_at.map(at)},
+                "spec": {"residencyPolicyRef": {"name": "p"}, "placement": [], "storage": {"size": "1Gi"},
+                    "import": {"uriFrom": {"secretKeyRef": {"name": "s", "key": "uri"}}}}});
+            let mut status = window(2);
+            let earlier_attempt = json!({"from": at(0), "to": at(0)});
+            status["spans"]
+                .as_array_mut()
+                .unwrap()
+                .push(earlier_attempt);
+            let mut status = serde_json::from_value(status).unwrap();
             exclude_import(&mut status, &serde_json::from_value(store).unwrap());
             assert_eq!(json!(status), expected);
         }
