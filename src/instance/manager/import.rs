@@ -3,6 +3,7 @@
 use super::Manager;
 use crate::import::{ImportContext, ImportRequest, Importer};
 use domicile_api::privacy_data_store::{ImportPhase, ImportStatus};
+use domicile_rules::import::CANCEL_SQL;
 
 impl Manager {
     pub(super) fn reconcile_import(&mut self) {
@@ -42,10 +43,10 @@ impl Manager {
         self.maintenance.is_importing.then(|| ImportStatus {
             phase: ImportPhase::Blocked,
             message: "the volumes hold an unfinished import".to_owned(),
-            blockers: vec![
-                "delete the store, keep its PVCs, which may hold ledgers, and create it again with spec.import and without spec.restore"
-                    .to_owned(),
-            ],
+            blockers: vec![format!(
+                "run {CANCEL_SQL} at the source unless another store imports it. Then delete the store, keep its PVCs, which may \
+                 hold ledgers, and create it again with spec.import and without spec.restore"
+            )],
             ..ImportStatus::default()
         })
     }

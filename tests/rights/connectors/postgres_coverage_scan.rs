@@ -242,7 +242,7 @@ const OMISSIONS_SCHEMA: &str = "CREATE TABLE people (id text PRIMARY KEY, name t
      CREATE TABLE calls (at date, number text) PARTITION BY RANGE (at); \
      CREATE TABLE calls_new PARTITION OF calls FOR VALUES FROM ('2020-01-01') TO ('2040-01-01'); \
      CREATE TABLE beings (number text); CREATE TABLE pets (photo oid) INHERITS (beings); SELECT lo_create(0); \
-     CREATE PUBLICATION warehouse FOR TABLE people WITH (publish = 'insert')";
+     CREATE PUBLICATION domicile_import FOR TABLE people; CREATE PUBLICATION warehouse FOR TABLE people WITH (publish = 'insert')";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reports_every_kind_of_omission() {
@@ -276,6 +276,7 @@ async fn reports_every_kind_of_omission() {
         "pets inherits from beings, whose other rows",
         "pets.photo may reference large objects",
         "publication warehouse replicates people to subscribers, which keep a copy and do not receive deletions",
+        "change history: wait for the cutover of the import",
     ];
     for expected_text in expected {
         let count = omissions

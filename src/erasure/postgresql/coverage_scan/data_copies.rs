@@ -214,11 +214,15 @@ fn check_external_copies(
         } else {
             "keep a copy and do not receive deletions"
         };
+        let remedy = match publication {
+            "domicile_import" => "wait for the cutover of the import, which removes it",
+            _ => "add the subscribers as targets",
+        };
         report.add_omission(
             "publications",
             &format!("publication {publication}"),
             format!(
-                "publication {publication} replicates {} to subscribers, which {retention}: add the subscribers as targets",
+                "publication {publication} replicates {} to subscribers, which {retention}: {remedy}",
                 format_names(&tables)
             ),
             legacy_text::publication(publication, &format_names(&tables), deletes),

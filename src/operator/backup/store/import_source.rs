@@ -144,7 +144,7 @@ async fn check_workflow(
         source_targets.insert(target.name.clone());
         clearance.erasure_roles.insert(role);
         if workflow.spec.resolution_at(&target.name).is_some() {
-            clearance.cutover_blockers.push(format!("RightsWorkflow {name} would look up accounts in the outdated source: set its spec.resolve.target to the target of store {store}"));
+            clearance.cutover_blockers.push(format!("RightsWorkflow {name} would look up accounts in the outdated source: once no other blocker remains, set its spec.resolve.target to the target of store {store}"));
         }
     }
     match (source_targets.is_empty(), store_targets.is_empty()) {

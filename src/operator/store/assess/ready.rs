@@ -261,8 +261,8 @@ fn lost_volume_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
     let message = if survivors.is_empty() {
         format!(
             "the PVC of primary {primary} is missing. The operator does not recreate it, because an empty volume would be mistaken \
-             for the store's data. Restore the PVC or, if the data is not needed, delete the store and its PVCs and create \
-             the store again"
+             for the store's data. Restore the PVC, or restore the store from its backups. If neither the data nor a ledger in \
+             it is needed, delete the store and its PVCs and create the store again"
         )
     } else {
         format!(
