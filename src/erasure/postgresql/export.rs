@@ -33,6 +33,12 @@ use domicile_requests::evidence::{Counts, Evidence, Fact};
 use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
+/// Selects a row if a table that the transaction has read was replaced after its snapshot. After
+/// `REPACK (CONCURRENTLY)` or a rewrite by `ALTER TABLE`, that snapshot sees the table as empty.
+const REWRITTEN_SQL: &str = "SELECT FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_class c ON c.oid = l.relation \
+    WHERE l.pid = pg_catalog.pg_backend_pid() AND c.relkind IN ('r', 'm') AND c.relfilenode <> 0 \
+    AND c.relfilenode <> pg_catalog.pg_relation_filenode(c.oid) LIMIT 1";
+
 impl PostgreSqlConnector {
     /// Implements `Connector::export`: runs `export_tables` under the operation timeout.
     pub(super) async fn export_all(
@@ -107,6 +113,16 @@ impl PostgreSqlConnector {
             self.stream_rows(&connection, &sql, &batch_params, &mut table, writer)
                 .await?;
             row_counts.insert(rule.name.clone(), table.row_count);
+        }
+        let rewritten = connection.session.client.query_opt(REWRITTEN_SQL, &[]);
+        if self
+            .await_query(rewritten, "check the snapshot")
+            .await?
+            .is_some()
+        {
+            let message = "failed to export: a table was rewritten during the export";
+            let failure = TargetError::new(FailureReason::Locked, message);
+            return Err(ConnectorError::for_batch(failure));
         }
         let commit = connection.session.client.batch_execute("COMMIT");
         self.await_query(commit, "commit the export transaction")

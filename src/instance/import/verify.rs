@@ -80,15 +80,17 @@ impl Comparison {
         if source? == store? {
             return Ok(true);
         }
-        // After `TRUNCATE` or a rewrite by `ALTER TABLE`, an older snapshot sees no rows.
+        // After `TRUNCATE`, `REPACK` or a rewrite by `ALTER TABLE`, an older snapshot sees no rows.
         let sql = format!(
             "SELECT EXISTS (SELECT FROM pg_class WHERE oid = {}::regclass AND relfilenode = pg_relation_filenode(oid))",
             escape_literal(table)
         );
-        ensure!(
-            query_and_unlock::<bool>(&self.store.client, &sql).await?,
-            "it was rewritten before it was compared"
-        );
+        for client in [&self.source.client, &self.store.client] {
+            ensure!(
+                query_and_unlock::<bool>(client, &sql).await?,
+                "it was rewritten before it was compared"
+            );
+        }
         Ok(false)
     }
 }

@@ -189,6 +189,7 @@ async fn export_selects_same_rows_as_erasure() {
 /// An export writer that replaces all rows of the database when it receives the first record.
 struct MutatingWriter<'w> {
     fixture: &'w PostgresFixture,
+    sql: &'w str,
     record_count: AtomicUsize,
 }
 
@@ -200,10 +201,7 @@ impl ExportWriter for MutatingWriter<'_> {
     ) -> BoxFuture<'a, Result<(), TargetError>> {
         async {
             if self.record_count.fetch_add(1, Ordering::Relaxed) == 0 {
-                self.fixture
-                    .server
-                    .execute("DELETE FROM a; DELETE FROM b; INSERT INTO b SELECT 'eva' FROM generate_series(1, 50)")
-                    .await;
+                self.fixture.server.execute(self.sql).await;
             }
             Ok(())
         }
@@ -232,6 +230,7 @@ async fn export_reads_all_tables_from_one_snapshot() {
     ]);
     let mut writer = MutatingWriter {
         fixture: &fixture,
+        sql: "DELETE FROM a; DELETE FROM b; INSERT INTO b SELECT 'eva' FROM generate_series(1, 50)",
         record_count: AtomicUsize::new(0),
     };
     let eva = subject_with_id("eva");
@@ -242,6 +241,27 @@ async fn export_reads_all_tables_from_one_snapshot() {
     assert_eq!(
         row_counts(&erase_ok(&*connector, &[eva]).await[0]),
         ["b 50"]
+    );
+
+    // The snapshot sees a rewritten table as empty.
+    fixture
+        .server
+        .execute("INSERT INTO a VALUES ('eva'); INSERT INTO b VALUES ('eva')")
+        .await;
+    let mut writer = MutatingWriter {
+        fixture: &fixture,
+        sql: "ALTER TABLE b ADD rank float8 DEFAULT random()",
+        record_count: AtomicUsize::new(0),
+    };
+    let eva = subject_with_id("eva");
+    let failure = connector
+        .export(Subject { identifiers: &eva }, &mut writer)
+        .await;
+    assert!(
+        failure
+            .unwrap_err()
+            .to_string()
+            .contains("a table was rewritten")
     );
 }
 
