@@ -10,9 +10,9 @@ pub const ROLE: &str = "domicile-operator";
 pub const CREATE_ROLE_SQL: &str = r#"DO $$ BEGIN
     IF to_regrole('"domicile-operator"') IS NULL THEN
         CREATE ROLE "domicile-operator" LOGIN CONNECTION LIMIT 15;
-        IF to_regrole('pg_use_reserved_connections') IS NOT NULL THEN
-            GRANT pg_use_reserved_connections TO "domicile-operator";
-        END IF;
+    END IF;
+    IF NOT pg_has_role('domicile-operator', to_regrole('pg_use_reserved_connections'), 'MEMBER') THEN
+        GRANT pg_use_reserved_connections TO "domicile-operator";
     END IF;
 END $$"#;
 
