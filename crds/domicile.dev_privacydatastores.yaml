@@ -1039,10 +1039,10 @@ spec:
                   image:
                     default: docker.io/library/postgres:17
                     description: >-
-                      Container image with PostgreSQL 15 to 18. Any image that contains the
+                      Container image with PostgreSQL 15 to 19. Any image that contains the
                       PostgreSQL server binaries works, because Domicile injects its own instance manager. If
-                      you switch to an image with a different PostgreSQL major version, the store rejects
-                      it and keeps running its current image. Defaults to
+                      you switch to an image with a different PostgreSQL major version without `upgrade`,
+                      the store rejects it and keeps running its current image. Defaults to
                       `docker.io/library/postgres:17`.
                     maxLength: 512
                     minLength: 1
@@ -1097,13 +1097,44 @@ spec:
                       rule: >-
                         self.all(k, k.matches('^[a-z_][a-z0-9_]*([.][a-z_][a-z0-9_]*)?$') && size(k) <=
                         63)
-                    - messageExpression: "'parameters %s are managed by Domicile and cannot be set: remove them from spec.postgres.parameters (see docs/stores.md)'.format([self.filter(k, k in ['allow_alter_system', 'allow_system_table_mods', 'archive_cleanup_command', 'archive_command', 'archive_library', 'archive_mode', 'cluster_name', 'config_file', 'data_directory', 'data_sync_retry', 'db_user_namespace', 'debug_print_parse', 'debug_print_plan', 'debug_print_rewritten', 'default_transaction_read_only', 'dynamic_library_path', 'external_pid_file', 'fsync', 'full_page_writes', 'hba_file', 'hot_standby', 'ident_file', 'idle_replication_slot_timeout', 'ignore_checksum_failure', 'ignore_invalid_pages', 'include', 'include_dir', 'include_if_exists', 'jit_provider', 'lc_messages', 'listen_addresses', 'local_preload_libraries', 'log_destination', 'log_directory', 'log_error_verbosity', 'log_line_prefix', 'log_min_error_statement', 'log_min_messages', 'log_parameter_max_length', 'log_parameter_max_length_on_error', 'logging_collector', 'max_replication_slots', 'max_slot_wal_keep_size', 'max_wal_senders', 'password_encryption', 'port', 'post_auth_delay', 'pre_auth_delay', 'primary_conninfo', 'primary_slot_name', 'promote_trigger_file', 'recovery_end_command', 'recovery_min_apply_delay', 'recovery_target', 'recovery_target_action', 'recovery_target_inclusive', 'recovery_target_lsn', 'recovery_target_name', 'recovery_target_time', 'recovery_target_timeline', 'recovery_target_xid', 'reserved_connections', 'restart_after_crash', 'restore_command', 'send_abort_for_crash', 'send_abort_for_kill', 'session_preload_libraries', 'shared_preload_libraries', 'ssl', 'ssl_ca_file', 'ssl_cert_file', 'ssl_ciphers', 'ssl_crl_dir', 'ssl_crl_file', 'ssl_dh_params_file', 'ssl_ecdh_curve', 'ssl_groups', 'ssl_key_file', 'ssl_max_protocol_version', 'ssl_min_protocol_version', 'ssl_passphrase_command', 'ssl_passphrase_command_supports_reload', 'ssl_prefer_server_ciphers', 'ssl_tls13_ciphers', 'superuser_reserved_connections', 'sync_replication_slots', 'synchronized_standby_slots', 'synchronous_commit', 'synchronous_standby_names', 'unix_socket_directories', 'unix_socket_group', 'unix_socket_permissions', 'wal_keep_size', 'wal_level', 'wal_log_hints', 'wal_receiver_status_interval', 'wal_receiver_timeout', 'wal_retrieve_retry_interval', 'wal_sender_timeout', 'zero_damaged_pages'])])"
-                      rule: "!self.exists(k, k in ['allow_alter_system', 'allow_system_table_mods', 'archive_cleanup_command', 'archive_command', 'archive_library', 'archive_mode', 'cluster_name', 'config_file', 'data_directory', 'data_sync_retry', 'db_user_namespace', 'debug_print_parse', 'debug_print_plan', 'debug_print_rewritten', 'default_transaction_read_only', 'dynamic_library_path', 'external_pid_file', 'fsync', 'full_page_writes', 'hba_file', 'hot_standby', 'ident_file', 'idle_replication_slot_timeout', 'ignore_checksum_failure', 'ignore_invalid_pages', 'include', 'include_dir', 'include_if_exists', 'jit_provider', 'lc_messages', 'listen_addresses', 'local_preload_libraries', 'log_destination', 'log_directory', 'log_error_verbosity', 'log_line_prefix', 'log_min_error_statement', 'log_min_messages', 'log_parameter_max_length', 'log_parameter_max_length_on_error', 'logging_collector', 'max_replication_slots', 'max_slot_wal_keep_size', 'max_wal_senders', 'password_encryption', 'port', 'post_auth_delay', 'pre_auth_delay', 'primary_conninfo', 'primary_slot_name', 'promote_trigger_file', 'recovery_end_command', 'recovery_min_apply_delay', 'recovery_target', 'recovery_target_action', 'recovery_target_inclusive', 'recovery_target_lsn', 'recovery_target_name', 'recovery_target_time', 'recovery_target_timeline', 'recovery_target_xid', 'reserved_connections', 'restart_after_crash', 'restore_command', 'send_abort_for_crash', 'send_abort_for_kill', 'session_preload_libraries', 'shared_preload_libraries', 'ssl', 'ssl_ca_file', 'ssl_cert_file', 'ssl_ciphers', 'ssl_crl_dir', 'ssl_crl_file', 'ssl_dh_params_file', 'ssl_ecdh_curve', 'ssl_groups', 'ssl_key_file', 'ssl_max_protocol_version', 'ssl_min_protocol_version', 'ssl_passphrase_command', 'ssl_passphrase_command_supports_reload', 'ssl_prefer_server_ciphers', 'ssl_tls13_ciphers', 'superuser_reserved_connections', 'sync_replication_slots', 'synchronized_standby_slots', 'synchronous_commit', 'synchronous_standby_names', 'unix_socket_directories', 'unix_socket_group', 'unix_socket_permissions', 'wal_keep_size', 'wal_level', 'wal_log_hints', 'wal_receiver_status_interval', 'wal_receiver_timeout', 'wal_retrieve_retry_interval', 'wal_sender_timeout', 'zero_damaged_pages'])"
+                    - messageExpression: "'parameters %s are managed by Domicile and cannot be set: remove them from spec.postgres.parameters (see docs/stores.md)'.format([self.filter(k, k in ['allow_alter_system', 'allow_system_table_mods', 'archive_cleanup_command', 'archive_command', 'archive_library', 'archive_mode', 'cluster_name', 'config_file', 'data_directory', 'data_sync_retry', 'db_user_namespace', 'debug_print_parse', 'debug_print_plan', 'debug_print_raw_parse', 'debug_print_rewritten', 'default_transaction_read_only', 'dynamic_library_path', 'external_pid_file', 'fsync', 'full_page_writes', 'hba_file', 'hosts_file', 'hot_standby', 'ident_file', 'idle_replication_slot_timeout', 'ignore_checksum_failure', 'ignore_invalid_pages', 'include', 'include_dir', 'include_if_exists', 'jit_provider', 'lc_messages', 'listen_addresses', 'local_preload_libraries', 'log_destination', 'log_directory', 'log_error_verbosity', 'log_line_prefix', 'log_min_error_statement', 'log_min_messages', 'log_parameter_max_length', 'log_parameter_max_length_on_error', 'logging_collector', 'max_replication_slots', 'max_slot_wal_keep_size', 'max_wal_senders', 'password_encryption', 'port', 'post_auth_delay', 'pre_auth_delay', 'primary_conninfo', 'primary_slot_name', 'promote_trigger_file', 'recovery_end_command', 'recovery_min_apply_delay', 'recovery_target', 'recovery_target_action', 'recovery_target_inclusive', 'recovery_target_lsn', 'recovery_target_name', 'recovery_target_time', 'recovery_target_timeline', 'recovery_target_xid', 'reserved_connections', 'restart_after_crash', 'restore_command', 'send_abort_for_crash', 'send_abort_for_kill', 'session_preload_libraries', 'shared_preload_libraries', 'ssl', 'ssl_ca_file', 'ssl_cert_file', 'ssl_ciphers', 'ssl_crl_dir', 'ssl_crl_file', 'ssl_dh_params_file', 'ssl_ecdh_curve', 'ssl_groups', 'ssl_key_file', 'ssl_max_protocol_version', 'ssl_min_protocol_version', 'ssl_passphrase_command', 'ssl_passphrase_command_supports_reload', 'ssl_prefer_server_ciphers', 'ssl_sni', 'ssl_tls13_ciphers', 'superuser_reserved_connections', 'sync_replication_slots', 'synchronized_standby_slots', 'synchronous_commit', 'synchronous_standby_names', 'unix_socket_directories', 'unix_socket_group', 'unix_socket_permissions', 'wal_keep_size', 'wal_level', 'wal_log_hints', 'wal_receiver_status_interval', 'wal_receiver_timeout', 'wal_retrieve_retry_interval', 'wal_sender_timeout', 'zero_damaged_pages'])])"
+                      rule: "!self.exists(k, k in ['allow_alter_system', 'allow_system_table_mods', 'archive_cleanup_command', 'archive_command', 'archive_library', 'archive_mode', 'cluster_name', 'config_file', 'data_directory', 'data_sync_retry', 'db_user_namespace', 'debug_print_parse', 'debug_print_plan', 'debug_print_raw_parse', 'debug_print_rewritten', 'default_transaction_read_only', 'dynamic_library_path', 'external_pid_file', 'fsync', 'full_page_writes', 'hba_file', 'hosts_file', 'hot_standby', 'ident_file', 'idle_replication_slot_timeout', 'ignore_checksum_failure', 'ignore_invalid_pages', 'include', 'include_dir', 'include_if_exists', 'jit_provider', 'lc_messages', 'listen_addresses', 'local_preload_libraries', 'log_destination', 'log_directory', 'log_error_verbosity', 'log_line_prefix', 'log_min_error_statement', 'log_min_messages', 'log_parameter_max_length', 'log_parameter_max_length_on_error', 'logging_collector', 'max_replication_slots', 'max_slot_wal_keep_size', 'max_wal_senders', 'password_encryption', 'port', 'post_auth_delay', 'pre_auth_delay', 'primary_conninfo', 'primary_slot_name', 'promote_trigger_file', 'recovery_end_command', 'recovery_min_apply_delay', 'recovery_target', 'recovery_target_action', 'recovery_target_inclusive', 'recovery_target_lsn', 'recovery_target_name', 'recovery_target_time', 'recovery_target_timeline', 'recovery_target_xid', 'reserved_connections', 'restart_after_crash', 'restore_command', 'send_abort_for_crash', 'send_abort_for_kill', 'session_preload_libraries', 'shared_preload_libraries', 'ssl', 'ssl_ca_file', 'ssl_cert_file', 'ssl_ciphers', 'ssl_crl_dir', 'ssl_crl_file', 'ssl_dh_params_file', 'ssl_ecdh_curve', 'ssl_groups', 'ssl_key_file', 'ssl_max_protocol_version', 'ssl_min_protocol_version', 'ssl_passphrase_command', 'ssl_passphrase_command_supports_reload', 'ssl_prefer_server_ciphers', 'ssl_sni', 'ssl_tls13_ciphers', 'superuser_reserved_connections', 'sync_replication_slots', 'synchronized_standby_slots', 'synchronous_commit', 'synchronous_standby_names', 'unix_socket_directories', 'unix_socket_group', 'unix_socket_permissions', 'wal_keep_size', 'wal_level', 'wal_log_hints', 'wal_receiver_status_interval', 'wal_receiver_timeout', 'wal_retrieve_retry_interval', 'wal_sender_timeout', 'zero_damaged_pages'])"
                   personalDataInLogs:
                     description: Explicit acceptance of a risk.
                     enum:
                     - Acknowledged
                     type: string
+                  upgrade:
+                    description: >-
+                      Upgrades the data in place to the major version of `image`. Remove it once the
+                      `Upgraded` condition is `True`.
+                    properties:
+                      fromImage:
+                        description: >-
+                          Image with the major version that the data has now. It must be based on the
+                          same release of the same Linux distribution as `spec.postgres.image`.
+                        maxLength: 512
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                          rule: "!self.contains('\\uFFFD')"
+                      mode:
+                        default: Check
+                        description: "`Check` only rehearses the upgrade, and `Apply` performs it. Defaults to `Check`."
+                        enum:
+                        - Check
+                        - Apply
+                        type: string
+                      trustFunctions:
+                        description: >-
+                          Accepts that the rehearsal and the upgrade can run the application's functions
+                          as the superuser. Otherwise, such a function in an index, a generated column, a
+                          partition key, a constraint or a statistics object is a blocker.
+                        type: boolean
+                    required:
+                    - fromImage
+                    type: object
                 type: object
                 x-kubernetes-validations:
                 - message: "pgaudit, auto_explain and parameters such as log_statement write SQL statements, which can contain personal data, to the logs: set spec.postgres.personalDataInLogs to Acknowledged, or remove them and use `kubectl domicile slow`"
@@ -2262,6 +2293,13 @@ spec:
                       within seconds, but this field can take a few minutes to reflect them.
                     format: date-time
                     type: string
+                  majorVersion:
+                    description: >-
+                      PostgreSQL major version that a restore to `latest` needs. Unset while the
+                      store's current version has no base backup.
+                    format: int32
+                    minimum: 0
+                    type: integer
                   message:
                     description: >-
                       Human-readable description of the problem in `reason`, with its remedy. If
@@ -2544,6 +2582,59 @@ spec:
                       format: int64
                       minimum: 0
                       type: integer
+                    upgrade:
+                      description: Progress of a major version upgrade on the remote instance.
+                      properties:
+                        blockers:
+                          description: Problems that stop the upgrade.
+                          items:
+                            maxLength: 1024
+                            type: string
+                          maxItems: 48
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        estimatedDowntimeSeconds:
+                          description: >-
+                            Seconds for which the store will be unavailable, as estimated from the
+                            rehearsal.
+                          format: int64
+                          minimum: 0
+                          type: integer
+                        message:
+                          description: Human-readable description of the phase.
+                          maxLength: 1024
+                          type: string
+                        mode:
+                          description: Mode in the spec that the instance has read.
+                          enum:
+                          - Check
+                          - Apply
+                          type: string
+                        phase:
+                          description: Current phase. The primary's phase is the reason of the `Upgraded` condition.
+                          enum:
+                          - Installed
+                          - Checking
+                          - Blocked
+                          - Checked
+                          - Waiting
+                          - Upgrading
+                          - Finishing
+                          - Completed
+                          - Failed
+                          type: string
+                        toVersion:
+                          description: Major version of the instance's image.
+                          format: int32
+                          minimum: 0
+                          type: integer
+                      required:
+                      - message
+                      - mode
+                      - phase
+                      - toVersion
+                      type: object
+                      x-kubernetes-map-type: atomic
                     volumeWanted:
                       description: >-
                         Size of the primary's volume, or the size requested for it if it is being
@@ -2893,6 +2984,11 @@ spec:
                       - Standby
                       - Failed
                       type: string
+                    runsPreviousVersion:
+                      description: >-
+                        Whether `postgresVersion` is that of `spec.postgres.upgrade.fromImage`, and not
+                        of the pod's image. Reported by the instance.
+                      type: boolean
                     securityFindings:
                       description: >-
                         Owners and privileges that expose an erasure journal or the superuser, each
@@ -2927,8 +3023,8 @@ spec:
                       x-kubernetes-list-type: atomic
                     systemIdentifier:
                       description: >-
-                        PostgreSQL system identifier of the instance's data directory. Reported by the
-                        instance.
+                        PostgreSQL system identifier that the instance's data had before any major
+                        version upgrade. Reported by the instance.
                       maxLength: 32
                       type: string
                     term:
@@ -2948,6 +3044,59 @@ spec:
                       maxItems: 8
                       type: array
                       x-kubernetes-list-type: atomic
+                    upgrade:
+                      description: Progress of the upgrade in `spec.postgres.upgrade`. Reported by the instance.
+                      properties:
+                        blockers:
+                          description: Problems that stop the upgrade.
+                          items:
+                            maxLength: 1024
+                            type: string
+                          maxItems: 48
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        estimatedDowntimeSeconds:
+                          description: >-
+                            Seconds for which the store will be unavailable, as estimated from the
+                            rehearsal.
+                          format: int64
+                          minimum: 0
+                          type: integer
+                        message:
+                          description: Human-readable description of the phase.
+                          maxLength: 1024
+                          type: string
+                        mode:
+                          description: Mode in the spec that the instance has read.
+                          enum:
+                          - Check
+                          - Apply
+                          type: string
+                        phase:
+                          description: Current phase. The primary's phase is the reason of the `Upgraded` condition.
+                          enum:
+                          - Installed
+                          - Checking
+                          - Blocked
+                          - Checked
+                          - Waiting
+                          - Upgrading
+                          - Finishing
+                          - Completed
+                          - Failed
+                          type: string
+                        toVersion:
+                          description: Major version of the instance's image.
+                          format: int32
+                          minimum: 0
+                          type: integer
+                      required:
+                      - message
+                      - mode
+                      - phase
+                      - toVersion
+                      type: object
+                      x-kubernetes-map-type: atomic
                     volumeWanted:
                       description: >-
                         Size to which the volumes should be expanded because they are nearly full.
@@ -3317,7 +3466,8 @@ spec:
               systemIdentifier:
                 description: >-
                   PostgreSQL system identifier of the store, set after initialization. While it
-                  is set, no instance runs `initdb` to create an empty database.
+                  is set, no instance runs `initdb` to create an empty database. It stays the same
+                  after a major version upgrade, although PostgreSQL then reports another.
                 maxLength: 32
                 type: string
               term:

@@ -47,6 +47,12 @@ pub enum ServerCommand {
         /// Destination directory.
         target: PathBuf,
     },
+    /// Copy this image's PostgreSQL into a store pod, for a major version upgrade.
+    #[command(hide = true)]
+    InstallPostgres {
+        /// Destination directory.
+        target: PathBuf,
+    },
 }
 
 impl ServerCommand {
@@ -98,6 +104,7 @@ impl ServerCommand {
             // Unreachable: `main` handles the watchdog before parsing.
             Self::Watchdog => Ok(()),
             Self::Install { target } => instance::install(&target),
+            Self::InstallPostgres { target } => instance::upgrade::previous::install(&target).await,
         }
     }
 }

@@ -46,6 +46,10 @@ pub const POOLS_FIT: &str = "PoolsFit";
 pub const HARDENED: &str = "Hardened";
 /// The import in `spec.import` is complete.
 pub const IMPORTED: &str = "Imported";
+/// The major version upgrade in `spec.postgres.upgrade` is complete.
+pub const UPGRADED: &str = "Upgraded";
+/// Domicile is tested with the PostgreSQL version of the store. Only present while it is not.
+pub const VERSION_TESTED: &str = "VersionTested";
 
 /// All Kubernetes clusters of a multi-cluster store or workflow have the same release and shared settings.
 pub const CLUSTERS_AGREE: &str = "ClustersAgree";
@@ -112,6 +116,27 @@ pub mod reasons {
     pub const IMPORT_MISMATCH: &str = "Mismatch";
     /// The store is being deleted, and has released the source.
     pub const IMPORT_CANCELED: &str = "Canceled";
+
+    /// The pods are being replaced with ones that have both major versions.
+    pub const UPGRADE_INSTALLING: &str = "Installing";
+    /// The upgrade is being rehearsed.
+    pub const UPGRADE_CHECKING: &str = "Checking";
+    /// The rehearsal has found blockers.
+    pub const UPGRADE_BLOCKED: &str = "Blocked";
+    /// The rehearsal has passed.
+    pub const UPGRADE_CHECKED: &str = "Checked";
+    /// The upgrade begins once the store is healthy and idle in the way that the message names.
+    pub const UPGRADE_WAITING: &str = "Waiting";
+    /// A major version upgrade is in progress.
+    pub const UPGRADING: &str = "Upgrading";
+    /// The primary runs the new version, but the upgrade is not complete.
+    pub const UPGRADE_FINISHING: &str = "Finishing";
+    /// All instances run the new version.
+    pub const UPGRADE_COMPLETED: &str = "Completed";
+    /// The upgrade failed, and the store runs the old version.
+    pub const UPGRADE_FAILED: &str = "Failed";
+    /// Support for the PostgreSQL version is based on its release notes.
+    pub const UNTESTED: &str = "Untested";
 
     /// The observed state matches the spec.
     pub const AS_SPECIFIED: &str = "AsSpecified";

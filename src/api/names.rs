@@ -31,6 +31,8 @@ pub const SUPERUSER: &str = "postgres";
 pub mod paths {
     /// Directory into which the init container copies the `domicile` binary.
     pub const BIN: &str = "/domicile/bin";
+    /// Directory into which an init container copies the PostgreSQL version that an upgrade starts from.
+    pub const PREVIOUS_POSTGRES: &str = "/domicile/previous";
     /// Mount point of the data volume.
     pub const VOLUME: &str = "/var/lib/domicile";
     /// Memory-backed directory for sockets and private keys.
@@ -58,6 +60,8 @@ pub mod paths {
 
 /// Environment variables of a store pod's main container.
 pub mod env {
+    /// The container's image. Only set while the store has `spec.postgres.upgrade`.
+    pub const UPGRADE_IMAGE: &str = "DOMICILE_UPGRADE_IMAGE";
     /// Name of the store.
     pub const STORE: &str = "DOMICILE_STORE";
     /// Namespace of the store.

@@ -58,6 +58,7 @@ pub const RESERVED: &[&str] = &[
     "db_user_namespace",
     "debug_print_parse",
     "debug_print_plan",
+    "debug_print_raw_parse",
     "debug_print_rewritten",
     // Clients require a read-write session, and would find none.
     "default_transaction_read_only",
@@ -66,6 +67,7 @@ pub const RESERVED: &[&str] = &[
     "fsync",
     "full_page_writes",
     "hba_file",
+    "hosts_file",
     "hot_standby",
     "ident_file",
     "idle_replication_slot_timeout",
@@ -139,6 +141,7 @@ pub const RESERVED: &[&str] = &[
     "ssl_passphrase_command",
     "ssl_passphrase_command_supports_reload",
     "ssl_prefer_server_ciphers",
+    "ssl_sni",
     "ssl_tls13_ciphers",
     "superuser_reserved_connections",
     "sync_replication_slots",

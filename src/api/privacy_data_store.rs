@@ -19,6 +19,7 @@ mod maintenance;
 mod metadata;
 mod pooler;
 mod status;
+mod upgrade;
 
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
@@ -41,6 +42,10 @@ pub use self::status::{
     AgreedConfiguration, DatabaseAccess, FailedBackup, InstanceElsewhere, InstanceRole,
     InstanceStatus, LastFailover, PrivacyDataStoreStatus, RefusedImage, RightsAccess,
     RightsTrouble, TableAccess, failover_reasons, feature_level,
+};
+pub use self::upgrade::{
+    NEWEST_TESTED_MAJOR_VERSION, SUPPORTED_MAJOR_VERSIONS, Upgrade, UpgradeMode, UpgradePhase,
+    UpgradeStatus, short_image_name,
 };
 use super::authentication::ServiceAccountSettings;
 use super::backup_location::{AzureBlobLocation, GcsLocation, S3Location};
@@ -329,12 +334,16 @@ pub struct RegionPlacement {
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new(super::parameters::logging_rule()).message(super::parameters::LOGGING_LIBRARIES_MESSAGE))]
 pub struct Postgres {
-    /// Container image with PostgreSQL 15 to 18. Any image that contains the PostgreSQL server binaries works, because Domicile injects its
-    /// own instance manager. If you switch to an image with a different PostgreSQL major version, the store rejects it and keeps running
-    /// its current image. Defaults to `docker.io/library/postgres:17`.
+    /// Container image with PostgreSQL 15 to 19. Any image that contains the PostgreSQL server binaries works, because Domicile injects its
+    /// own instance manager. If you switch to an image with a different PostgreSQL major version without `upgrade`, the store rejects it and
+    /// keeps running its current image. Defaults to `docker.io/library/postgres:17`.
     #[serde(default = "default_image")]
     #[schemars(length(min = 1, max = 512))]
     pub image: String,
+
+    /// Upgrades the data in place to the major version of `image`. Remove it once the `Upgraded` condition is `True`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<Upgrade>,
 
     /// Secrets in the store's namespace that are used to pull the PostgreSQL image.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -420,6 +429,7 @@ impl Default for Postgres {
     fn default() -> Self {
         Self {
             image: default_image(),
+            upgrade: None,
             image_pull_secrets: Vec::new(),
             parameters: BTreeMap::new(),
             libraries: Vec::new(),

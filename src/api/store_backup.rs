@@ -235,6 +235,11 @@ pub struct BackupStatus {
     #[schemars(schema_with = "date_time_schema")]
     pub latest: Option<MicroTime>,
 
+    /// PostgreSQL major version that a restore to `latest` needs. Unset while the store's current version has no base backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub major_version: Option<i32>,
+
     /// Completed base backups, newest first. At most 32 are listed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]

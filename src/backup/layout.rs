@@ -140,8 +140,12 @@ pub fn parse_workflow_key_path(name: &str) -> Option<(&str, &str, &str)> {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LineageMetadata {
-    /// PostgreSQL's system identifier.
+    /// The system identifier that `initdb` assigned. A restore replays the erasures of all lineages
+    /// that have the same one.
     pub system_identifier: String,
+    /// The system identifier in the lineage's WAL and backups, if a major version upgrade has changed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgraded_identifier: Option<String>,
     /// WAL segment size in bytes.
     pub segment_bytes: u64,
     /// PostgreSQL's major version.

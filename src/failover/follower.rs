@@ -175,9 +175,11 @@ impl<I: VoterId> Node<I> {
     }
 
     pub(super) fn on_standby_started(&mut self, end: Lsn) {
-        if self.local == LocalState::Primary || self.rebuild_running || self.detaching {
+        let is_replaced = self.rebuild_running || self.relink_source.is_some();
+        if self.local == LocalState::Primary || is_replaced || self.detaching {
             return;
         }
+        self.upgrading = false;
         // PostgreSQL starts without an upstream, regardless of any earlier `Follow` effect.
         self.local = LocalState::Detached { end };
         self.invalidate_unknown_wal(Some(end));
@@ -293,7 +295,7 @@ impl<I: VoterId> Node<I> {
     /// instance then votes without a WAL position. The mark is persisted before the data directory
     /// is modified.
     pub(super) fn start_rebuild(&mut self) {
-        if self.role != Role::Voter || self.rebuild_running {
+        if self.role != Role::Voter || self.rebuild_running || self.relink_source.is_some() {
             return;
         }
         if !self.persistent.rebuilding {

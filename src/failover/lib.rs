@@ -28,6 +28,7 @@
 //!   to promotion
 //! - `primary`, `renewal`, `reconfiguration`, `reconfiguration_plan`: the serving primary
 //! - `step_down`, `candidacy_holdoff`: step-down and switchover
+//! - `upgrade`: major version upgrades
 //! - `follower`, `voter`, `witness`: standbys and the tie-breaking voter
 //! - `message`: the events, the effects and the messages between voters
 //! - `role`, `persistent_state`: the state in memory and on disk
@@ -69,6 +70,7 @@ mod step;
 mod step_down;
 mod timing;
 mod types;
+mod upgrade;
 mod voter;
 mod witness;
 

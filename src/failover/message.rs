@@ -274,6 +274,13 @@ pub enum Event<I: VoterId> {
     /// An administrator has accepted data loss, which forces the promotion of this instance with
     /// the WAL that it has.
     AcceptDataLoss,
+    /// Requests a major version upgrade of this primary.
+    Upgrade,
+    /// The given instance runs a newer major version than this one.
+    PeerUpgraded(I),
+    /// [`Effect::Upgrade`] has completed, or the data directory is no longer being relinked. The
+    /// data may have either major version.
+    UpgradeEnded,
 }
 
 /// An action for the instance manager to execute. Effects must be executed in order, so that state
@@ -313,6 +320,9 @@ pub enum Effect<I: VoterId> {
     /// every standby if there is no target, receives all WAL. Completes with
     /// [`Event::StoppedCleanly`].
     StopCleanly,
+    /// Shuts PostgreSQL down so that every standby receives all WAL, tries to upgrade the data
+    /// directory, and starts PostgreSQL as a primary again. Completes with [`Event::UpgradeEnded`].
+    Upgrade,
     /// Reports a milestone for the log and the status.
     Report(FailoverMilestone<I>),
 }

@@ -70,4 +70,6 @@ pub(super) enum Mutation {
     UnseenClusterRemoved,
     /// A voter keeps its identity on a volume that was restored from a snapshot.
     SnapshotKeepsIdentity,
+    /// An instance reports its WAL position while an upgrade can still move it.
+    PositionDuringUpgrade,
 }

@@ -57,6 +57,8 @@ pub enum DesiredMode<I: VoterId> {
     RebuildFrom(I),
     /// Rebuild the data directory as soon as a primary is serving.
     RebuildFromAnyPrimary,
+    /// Upgrade the data directory to the major version of the given instance.
+    RelinkFrom(I),
     /// Stay stopped, because an administrator has fenced the instance.
     Stopped,
 }
@@ -147,6 +149,10 @@ pub struct Node<I: VoterId> {
     pub(super) pending_step_down_notice: Option<Term>,
     /// Whether an [`Effect::Rebuild`] is in progress.
     pub(super) rebuild_running: bool,
+    /// Whether an upgrade may have changed the data directory since PostgreSQL last ran.
+    pub(super) upgrading: bool,
+    /// The upgraded instance from which this standby is being relinked.
+    pub(super) relink_source: Option<I>,
     pub(super) rng_state: u64,
     /// The number of eras that a history retains.
     pub(super) max_eras: usize,
@@ -212,6 +218,8 @@ impl<I: VoterId> Node<I> {
             fenced: false,
             pending_step_down_notice: None,
             rebuild_running: false,
+            upgrading: false,
+            relink_source: None,
             rng_state: seed | 1,
             max_eras: MAX_ERAS,
             #[cfg(test)]
@@ -314,9 +322,10 @@ impl<I: VoterId> Node<I> {
     /// Returns the mode in which PostgreSQL should run.
     #[must_use]
     pub fn desired_mode(&self) -> DesiredMode<I> {
-        match &self.role {
+        match &self.relink_source {
             _ if self.local == LocalState::Primary => DesiredMode::Primary,
             _ if self.fenced => DesiredMode::Stopped,
+            Some(source) => DesiredMode::RelinkFrom(source.clone()),
             // The vote must include the WAL end, which is unknown while PostgreSQL starts. Without
             // it, the candidate would have to wait for a more distant voter.
             _ if self.restart_deferred_until.is_some() => DesiredMode::Primary,

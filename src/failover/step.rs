@@ -40,6 +40,9 @@ impl<I: VoterId> Node<I> {
                 }
             }
             Event::AcceptDataLoss => self.force_promotion(now),
+            Event::Upgrade => self.start_upgrade(),
+            Event::PeerUpgraded(peer) => self.start_relink(now, peer),
+            Event::UpgradeEnded => self.on_upgrade_ended(),
         }
         self.tick(now);
         std::mem::take(&mut self.effects)

@@ -43,6 +43,9 @@ impl<I: VoterId> Node<I> {
         if primary.switchover.is_some() {
             return;
         }
+        if self.upgrading {
+            return self.step_down(now, "the upgrade was interrupted", true);
+        }
         let is_suitable = |id: &I| {
             let config = &primary.committed;
             *id != self.me

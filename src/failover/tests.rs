@@ -25,4 +25,5 @@ mod run_limit;
 mod scripted;
 mod simulation;
 mod switchover;
+mod upgrade;
 mod world;

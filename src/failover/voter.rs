@@ -214,6 +214,7 @@ impl<I: VoterId> Node<I> {
     /// end of the local WAL, if known.
     pub(super) fn on_detached(&mut self, now: Millis, end: Option<Lsn>) {
         self.detaching = false;
+        let end = self.stable_wal_end(end);
         if let Some(term) = self.pending_step_down_notice.take() {
             // The peers had contact with this instance until just now, and would otherwise wait for
             // the full detection timeout.

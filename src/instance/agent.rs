@@ -138,6 +138,8 @@ struct Agent {
     peers: Peers,
     /// The address of the latest outgoing connection to each peer.
     connected_addresses: watch::Receiver<BTreeMap<String, IpAddr>>,
+    /// The major version that each instance, including this one, last ran.
+    majors: BTreeMap<String, u32>,
     witness: WitnessLink,
     certificate: watch::Sender<Option<Certificate>>,
     view: watch::Sender<AgentView>,
@@ -242,6 +244,7 @@ pub fn start(
         state_file,
         connected_addresses: peers.connected_addresses(),
         peers,
+        majors: BTreeMap::new(),
         witness: WitnessLink::start(me, witness_storage),
         certificate,
         view: view_tx,
@@ -286,6 +289,7 @@ impl Agent {
             );
             self.operations.start_next(&self.postgres);
             self.sync_remote_addresses();
+            self.relink_if_upstream_upgraded().await;
             self.retry_pending_follow();
             self.prepare_receiver();
             self.prepare_relay_sessions();

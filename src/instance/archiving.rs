@@ -49,6 +49,7 @@ use domicile_shared::lsn::parse_lsn;
 use domicile_shared::progress::ProgressMeter;
 
 pub use self::slot::{ARCHIVE_SLOT_NAME, ensure as ensure_archive_slot};
+pub(crate) use self::wal_uploader::FinalWalUpload;
 
 /// Archives WAL and uploads base backups to a bucket. Started by the instance manager.
 #[derive(clap::Args, Clone, Debug)]

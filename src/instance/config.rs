@@ -53,6 +53,9 @@ pub struct InstanceArgs {
     /// Directory with the PostgreSQL binaries. Detected automatically if unset.
     #[arg(long)]
     pub bin: Option<PathBuf>,
+    /// Image of this container, if the pod was created for a major version upgrade.
+    #[arg(long, env = env::UPGRADE_IMAGE)]
+    pub upgrade_image: Option<String>,
 }
 
 /// An instance's identity, paths, ports and timeouts.
@@ -87,6 +90,10 @@ pub struct InstanceConfig {
     pub witness: PathBuf,
     /// Directory with the PostgreSQL binaries. Detected automatically if unset.
     pub bin: Option<PathBuf>,
+    /// Directory with the PostgreSQL version that an upgrade starts from. May not exist.
+    pub previous_postgres: PathBuf,
+    /// Image of this container, if the pod was created for a major version upgrade.
+    pub upgrade_image: Option<String>,
     /// PostgreSQL's `listen_addresses`.
     pub listen: String,
     /// PostgreSQL's port, which is the same on all instances.
@@ -176,6 +183,8 @@ impl From<InstanceArgs> for InstanceConfig {
             backup: args.backup,
             witness: args.witness,
             bin: args.bin,
+            previous_postgres: paths::PREVIOUS_POSTGRES.into(),
+            upgrade_image: args.upgrade_image,
             listen: "*".to_owned(),
             port: names::POSTGRES_PORT,
             http: SocketAddr::new(unspecified, names::HTTP_PORT),

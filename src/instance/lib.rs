@@ -18,6 +18,7 @@
 //! - [`archiving`]: WAL archiving and base backups
 //! - [`restore`]: restores a new store's first data directory from a backup, before the manager
 //!   starts
+//! - [`upgrade`]: major version upgrades
 //! - [`poolers`]: notifies the connection poolers of a switchover
 //! - [`probes`], [`metrics`]: the HTTP endpoints
 //!
@@ -44,6 +45,7 @@ pub mod probes;
 pub mod replication;
 pub mod residue;
 pub mod restore;
+pub mod upgrade;
 pub mod workflows;
 
 pub use config::{InstanceArgs, InstanceConfig};

@@ -12,6 +12,7 @@
 //!   instances in remote clusters.
 //! - `archiver` supervises the process that uploads WAL and base backups.
 //! - `import` supervises the import of an existing database.
+//! - `upgrade` schedules the steps of a major version upgrade.
 //! - `job` runs long operations in the background and wakes the loop when they finish.
 //! - `parameters` validates the user's PostgreSQL parameters, and `minimums` changes those that a
 //!   standby must match.
@@ -46,6 +47,7 @@ mod shutdown;
 mod slots;
 mod stat_statements;
 mod store_cache;
+mod upgrade;
 
 use std::process::ExitStatus;
 use std::sync::Arc;
@@ -64,13 +66,14 @@ use self::retry::RetryState;
 use self::running_postgres::RunningPostgres;
 use self::secrets::MountedSecrets;
 use self::store_cache::StoreCache;
+use self::upgrade::UpgradeState;
 use super::agent::{self, AgentInput, ClusterLink};
 use super::apiserver::store_view::{ApiChannels, StatusPatch};
 use super::config::InstanceConfig;
 use super::metrics::Metrics;
 use super::multi_cluster::bucket_witness::BucketWitness;
 use super::multi_cluster::{self, MultiClusterView, StoreSnapshot};
-use super::postgres::binaries::{BinariesError, PostgresBinaries};
+use super::postgres::binaries::{BinariesError, Installations, PostgresBinaries};
 use super::postgres::data_directory::VolumeContent;
 use super::postgres::jobs::JobContext;
 use super::postgres::logs::LogEvents;
@@ -110,11 +113,22 @@ struct Channels {
 
 /// The last observed contents of the image and the data volume.
 struct DiskState {
-    /// PostgreSQL's binaries, or the error from locating them. `None` before the first search.
+    /// `None` before the first search.
+    installations: Option<Installations>,
+    /// The installation to use for the data directory, or why there is none.
     binaries: Option<Result<PostgresBinaries, BinariesError>>,
     content: VolumeContent,
     /// The free and total size of the volume, in bytes.
     space: (u64, u64),
+}
+
+impl DiskState {
+    fn data_major(&self) -> Option<u32> {
+        match &self.content {
+            VolumeContent::Cluster(cluster) => Some(cluster.major),
+            _ => None,
+        }
+    }
 }
 
 /// Reconciles the data directory and the PostgreSQL server of one instance.
@@ -132,6 +146,7 @@ pub struct Manager {
     maintenance: MaintenanceState,
     archiving: ArchiverSupervisor,
     slot_sync: SlotSync,
+    upgrade: UpgradeState,
 }
 
 /// The event that woke the reconcile loop.
@@ -149,6 +164,7 @@ impl Manager {
         shutdown: watch::Receiver<Option<ShutdownMode>>,
     ) -> anyhow::Result<(Self, ProbeState)> {
         let volume = Volume::open(&config.volume)?;
+        let upgrade = UpgradeState::load(&volume)?;
         multi_cluster::disk_identity::reset_voter_if_changed(&volume, config.disk.as_deref())?;
         let clusters = multi_cluster::start(&config, &volume, api.store);
         tls::create_private_dir(&config.run_dir.join("conf"))
@@ -185,12 +201,14 @@ impl Manager {
         let manager = Self {
             rebuild: RebuildState::from_volume(&volume),
             disk: DiskState {
+                installations: None,
                 binaries: None,
                 content: volume.content(),
                 space: volume.space().unwrap_or((0, 0)),
             },
             slot_sync: SlotSync::restore(store_cache.store.as_deref(), &config.instance),
             store_cache,
+            upgrade,
             parameters: ParameterState::load(&volume),
             context: ManagerContext {
                 config,
@@ -255,6 +273,8 @@ impl Manager {
             {
                 timing.startup_poll_interval
             }
+            // The store is down.
+            None if self.channels.agent.view.borrow().upgrading => timing.startup_poll_interval / 5,
             None if self.store_cache.store.is_some() => timing.startup_poll_interval * 5,
             _ => timing.poll_interval,
         };

@@ -32,6 +32,7 @@
 //!
 //! # SQL
 //! - `session`: opens all local connections
+//! - `peer_session`: connects to another instance
 //! - `logins`: prepares the unprivileged roles that work on users' tables
 //! - `server_status`: polls the recovery and replication state
 //! - `usage`: reads resource usage for monitoring
@@ -48,6 +49,7 @@ pub mod jobs;
 pub mod locale;
 pub mod logins;
 pub mod logs;
+pub(crate) mod peer_session;
 pub mod postmaster;
 pub mod process_kind;
 pub mod process_state;

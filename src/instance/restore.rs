@@ -63,10 +63,11 @@ use self::family::FamilyHistory;
 use self::recovery::RecoveredPostgres;
 use self::selection::SelectedBackup;
 use crate::import;
+use crate::postgres::binaries::{Installations, PostgresBinaries};
 use crate::postgres::jobs::{self, JobContext};
+use crate::postgres::reaper;
 use crate::postgres::session::redact_error;
 use crate::postgres::volume::{self, Volume};
-use crate::postgres::{binaries, reaper};
 use domicile_api::names::{HTTP_PORT, paths};
 use domicile_api::store_backup::RestoreRecord;
 use domicile_backup::base_backup::RecoveryTarget;
@@ -102,6 +103,9 @@ pub struct RestoreArgs {
     /// Directory of the PostgreSQL binaries. Detected automatically if unset.
     #[arg(long)]
     pub bin: Option<PathBuf>,
+    /// Directory with the PostgreSQL version of `spec.postgres.upgrade.fromImage`.
+    #[arg(long, default_value = paths::PREVIOUS_POSTGRES)]
+    pub previous_postgres: PathBuf,
     /// File to write the result to: a JSON record on success, or the error message.
     #[arg(long, default_value = "/dev/termination-log")]
     pub report: PathBuf,
@@ -153,8 +157,12 @@ pub async fn run(args: RestoreArgs, stop: CancellationToken) -> anyhow::Result<(
     let restoring = async {
         let attempt = |target| Box::pin(restore(&args, &children, &progress, target));
         match attempt(None).await {
-            // The random recovery target of a test can precede the cutover.
-            Err(error) if args.drill && error.is::<UnfinishedImportError>() => {
+            // The random recovery target of a test can precede a cutover or an upgrade.
+            Err(error)
+                if args.drill
+                    && (error.is::<UnfinishedImportError>()
+                        || error.is::<MissingVersionError>()) =>
+            {
                 attempt(Some(RecoveryTarget::Latest)).await
             }
             result => result,
@@ -215,15 +223,9 @@ async fn restore(
             .await?
         }
     };
-    let major = selected.lineage.postgres;
-    let binaries = binaries::find(args.bin.as_deref(), Some(major), children).await?;
-    if binaries.major != major {
-        bail!(
-            "the backup was taken with PostgreSQL {major}, but the image has PostgreSQL {}; set spec.postgres.image to a PostgreSQL \
-             {major} image",
-            binaries.major
-        );
-    }
+    let installations =
+        Installations::find(args.bin.as_deref(), Some(&args.previous_postgres), children).await;
+    let binaries = select_binaries(&installations, &selected)?;
     let tools = JobContext {
         binaries,
         volume_root: args.volume.clone(),
@@ -248,7 +250,11 @@ async fn restore(
         .as_ref()
         .or(is_outdated.then_some(&mounted))
     {
+        let latest = ledgers::select_latest(mounted, &keys, &selected, &request).await?;
         let tools = &JobContext {
+            binaries: select_binaries(&installations, &latest).context(
+                "the latest privacy requests and legal holds are in a backup from after an upgrade",
+            )?,
             progress: progress.for_ledger_copy(),
             ..tools.clone()
         };
@@ -258,7 +264,7 @@ async fn restore(
             ..context
         };
         latest_ledgers =
-            Some(Box::pin(ledgers::dump_latest(&context, &selected, &request.database)).await?);
+            Some(Box::pin(ledgers::dump_latest(&context, &latest, &request.database)).await?);
     }
     let (mut server, fetch_time) = context
         .restore_into(
@@ -291,7 +297,7 @@ async fn restore(
     };
     progress.record(Stage::ErasureReplay, 0, 0);
     let latest_values = match latest_ledgers {
-        Some(ledgers) => Box::pin(ledgers.restore(&tools, &server)).await?,
+        Some(ledgers) => Box::pin(ledgers.restore(&server)).await?,
         None => Vec::new(),
     };
     ledgers::mark_all_incomplete(&server).await?;
@@ -375,6 +381,26 @@ async fn restore(
             .context("failed to finalize the restored data directory")?;
     }
     Ok(record)
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the backup was taken with PostgreSQL {0}, but the image has PostgreSQL {1}; set spec.postgres.image to a PostgreSQL {0} image. To \
+     restore to a time before an upgrade, set it to the new version, and spec.postgres.upgrade.fromImage to the old one"
+)]
+struct MissingVersionError(u32, u32);
+
+fn select_binaries(
+    installations: &Installations,
+    backup: &SelectedBackup,
+) -> anyhow::Result<PostgresBinaries> {
+    let major = backup.lineage.postgres;
+    let binaries = installations.select(Some(major))?;
+    anyhow::ensure!(
+        binaries.major == major,
+        MissingVersionError(major, binaries.major)
+    );
+    Ok(binaries.clone())
 }
 
 /// Selects the base backup for `target`.

@@ -96,6 +96,7 @@ pub mod storage;
 pub mod switchover_target;
 pub mod temporary_standby;
 pub mod tolerated_violations;
+pub mod upgrade;
 pub mod validate;
 pub mod violation_mark;
 mod volume_size;

@@ -24,6 +24,7 @@ async fn operator_view(backups: &BackupFixture) -> BackupInventory {
         store_created_at: None,
         keep_days: 14,
         keys: &keys,
+        major: None,
         forget: false,
     };
     let (mut catalog, bucket) = (

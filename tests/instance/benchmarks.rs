@@ -8,6 +8,7 @@ mod clients;
 mod lifecycle;
 mod pgbackrest;
 mod restores;
+mod upgrade;
 
 use std::path::Path;
 

@@ -73,8 +73,10 @@ async fn detects_libraries_in_image() {
         .unwrap();
     }
     let children = ChildRegistry::default();
-    let find_binaries =
-        async |dir: &Path| binaries::find(Some(dir), None, &children).await.unwrap();
+    let find_binaries = async |dir: &Path| {
+        let found = binaries::Installations::find(Some(dir), None, &children).await;
+        found.select(None).unwrap().clone()
+    };
     let full_install = find_binaries(&postgres_bin_dir()).await;
     assert!(full_install.has_library(LIBRARY));
     assert!(!full_install.has_library("pg_nothing") && !full_install.has_library("../lib/plpgsql"));

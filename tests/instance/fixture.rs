@@ -309,6 +309,10 @@ impl Fixture {
             import: self.dir.path().join("import"),
             backup: self.path(instance, "backup"),
             bin: Some(self.bin_dir.clone()),
+            previous_postgres: self.previous_postgres(),
+            upgrade_image: Some(self.store().spec.postgres)
+                .filter(|spec| spec.upgrade.is_some())
+                .map(|spec| spec.image),
             listen: address.to_string(),
             port: PORT,
             http: SocketAddr::new(address, 18008),

@@ -22,6 +22,7 @@ use std::ops::Range;
 use std::sync::Mutex;
 
 use self::events::{EVENTS, Event, generate};
+pub use self::runner::upgrade::{restore_after_erasures, submit_during_upgrade};
 use self::runner::{Failure, Summary};
 
 /// A history mostly waits, so this many run at once.

@@ -58,6 +58,7 @@ mod switchover;
 mod temp_files;
 mod tenants;
 mod unreliable_proxy;
+mod upgrade;
 mod usage_metrics;
 mod wal_size;
 mod watchdog;

@@ -45,7 +45,10 @@ pub async fn wait_for_primary(nodes: &[Option<Node>], members: usize) -> u32 {
 
 /// Starts a store in three clusters. Returns the fixtures, the instances and the primary's cluster.
 pub async fn start_store() -> (Vec<Fixture>, Vec<Option<Node>>, u32) {
-    let fixtures = Fixture::multi_cluster(CLUSTER_COUNT);
+    start_store_in(Fixture::multi_cluster(CLUSTER_COUNT)).await
+}
+
+pub async fn start_store_in(fixtures: Vec<Fixture>) -> (Vec<Fixture>, Vec<Option<Node>>, u32) {
     let nodes: Vec<Option<Node>> = (0..CLUSTER_COUNT)
         .map(|n| Some(start_instance(&fixtures, n)))
         .collect();

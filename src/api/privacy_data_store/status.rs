@@ -72,7 +72,7 @@ pub struct PrivacyDataStoreStatus {
     pub refused_image: Option<RefusedImage>,
 
     /// PostgreSQL system identifier of the store, set after initialization. While it is set, no instance runs `initdb` to create an empty
-    /// database.
+    /// database. It stays the same after a major version upgrade, although PostgreSQL then reports another.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub system_identifier: Option<String>,
@@ -457,7 +457,7 @@ pub struct InstanceStatus {
     #[schemars(length(max = 45))]
     pub address: Option<String>,
 
-    /// PostgreSQL system identifier of the instance's data directory. Reported by the instance.
+    /// PostgreSQL system identifier that the instance's data had before any major version upgrade. Reported by the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub system_identifier: Option<String>,
@@ -542,6 +542,15 @@ pub struct InstanceStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(merge_strategy = MapMerge::Atomic)]
     pub import: Option<super::ImportStatus>,
+
+    /// Whether `postgresVersion` is that of `spec.postgres.upgrade.fromImage`, and not of the pod's image. Reported by the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runs_previous_version: Option<bool>,
+
+    /// Progress of the upgrade in `spec.postgres.upgrade`. Reported by the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(merge_strategy = MapMerge::Atomic)]
+    pub upgrade: Option<super::UpgradeStatus>,
 
     /// Version to which the instance's Domicile release migrates the schemas of ledgers. Reported by the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -707,6 +716,11 @@ pub struct InstanceElsewhere {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub declared: Option<String>,
+
+    /// Progress of a major version upgrade on the remote instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(merge_strategy = MapMerge::Atomic)]
+    pub upgrade: Option<super::UpgradeStatus>,
 
     /// Whether the witness bucket is currently unreachable from the remote instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]

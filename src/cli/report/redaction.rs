@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use domicile_api::PrivacyDataStore;
+use domicile_api::conditions::UPGRADED;
 use serde_json::{Value, json};
 
 const REDACTED: &str = "(redacted)";
@@ -58,11 +59,31 @@ pub fn redacted_store_yaml(store: &PrivacyDataStore) -> anyhow::Result<String> {
     for cluster in clusters.into_iter().flatten() {
         redact_network(cluster);
     }
+    let mut status = serde_json::to_value(&store.status)?;
+    redact_upgrade(&mut status);
     let document = json!({
         "created": meta.creation_timestamp, "deleted": meta.deletion_timestamp, "generation": meta.generation,
-        "annotations": domicile_annotations, "spec": spec, "status": store.status,
+        "annotations": domicile_annotations, "spec": spec, "status": status,
     });
     Ok(serde_yaml::to_string(&document)?)
+}
+
+/// Redacts the blockers and messages of an upgrade, which name database objects.
+fn redact_upgrade(status: &mut Value) {
+    for list in ["conditions", "instances", "elsewhere"] {
+        let entries = status.get_mut(list).and_then(Value::as_array_mut);
+        for entry in entries.into_iter().flatten() {
+            let fields = match entry.get("type").is_some_and(|kind| kind == UPGRADED) {
+                true => &["/message"][..],
+                false => &["/upgrade/message", "/upgrade/blockers"],
+            };
+            for field in fields {
+                if let Some(value) = entry.pointer_mut(field) {
+                    *value = json!(REDACTED);
+                }
+            }
+        }
+    }
 }
 
 /// Redacts a cluster's external address, Service annotations and source ranges, which can reveal
@@ -239,7 +260,9 @@ mod tests {
                           "work_mem": "8MB", "jit": "off", "random_page_cost": "1.1",
                           "app.token": "Kanarkey \"é", "app.pin": "4711", "search_path": "jo",
                       } } },
-            "status": { "instances": [{ "name": "books-1", "message": "refuses \"Kanarkey \"é\"" }] },
+            "status": { "instances": [{ "name": "books-1", "message": "refuses \"Kanarkey \"é\"", "upgrade": {
+                "phase": "Blocked", "toVersion": 18, "mode": "Check", "message": "Kanarkey", "blockers": ["view Kanarkey"],
+            } }] },
         }))
         .unwrap()
     }

@@ -22,8 +22,10 @@ use domicile_requests::model::Identifiers;
 const ACTION: &str = "check the rows that the erasure must not change";
 
 /// Selects the database's identity, and a fingerprint of its tables, columns, foreign keys and triggers.
-/// Temporary tables and partitions come and go without a migration.
-const VERSION_SQL: &str = "SELECT pg_catalog.concat(s.system_identifier, '/', pg_catalog.current_database()), pg_catalog.concat( \
+/// Temporary tables and partitions come and go without a migration. A store's setting keeps the identity
+/// across a major version upgrade.
+const VERSION_SQL: &str = "SELECT pg_catalog.concat(COALESCE(pg_catalog.current_setting('domicile.system_identifier', true), \
+       s.system_identifier::pg_catalog.text), '/', pg_catalog.current_database()), pg_catalog.concat( \
        (SELECT pg_catalog.concat(pg_catalog.sum(c.oid::pg_catalog.int8), ' ', pg_catalog.sum(c.relnatts)) FROM pg_catalog.pg_class AS c \
          WHERE c.oid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid AND c.relkind OPERATOR(pg_catalog.=) ANY ('{r,p,m}') \
            AND c.relpersistence OPERATOR(pg_catalog.<>) 't' AND NOT c.relispartition), ' ', \

@@ -195,7 +195,7 @@ impl World {
                     );
                 }
             }
-            Effect::StopCleanly => {
+            Effect::StopCleanly | Effect::Upgrade => {
                 let pg = &mut self.slots[i].pg;
                 if pg.state == PostgresState::Primary {
                     pg.state = PostgresState::Stopping;

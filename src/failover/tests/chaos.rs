@@ -143,6 +143,7 @@ impl World {
             FaultKind::ClusterPartition | FaultKind::ClusterOutage | FaultKind::ClusterRollback => {
                 self.inject_cluster_fault(kind, i);
             }
+            FaultKind::Upgrade => self.step(i, Event::Upgrade),
             FaultKind::ToggleSlow => self.slots[i].pg.slow = !self.slots[i].pg.slow,
             FaultKind::Fence => {
                 self.step(i, Event::Fence(true));

@@ -21,6 +21,7 @@ impl World {
                     let interval = self.rng.range(8, 25);
                     self.schedule(interval, SimEvent::Tick { slot, boot });
                     self.step(slot, Event::Tick);
+                    self.relink_if_requested(slot);
                     self.ensure_postgres_running(slot);
                 }
             }
@@ -236,6 +237,7 @@ impl World {
                 }
             }
             SimEvent::PollClusters { slot, boot } => self.poll_clusters(slot, boot),
+            SimEvent::Upgrade { slot, boot, step } => self.on_upgrade_step(slot, boot, &step),
             SimEvent::Restart { slot } => {
                 if !self.slots[slot].up {
                     self.start(slot);

@@ -1,6 +1,7 @@
 //! The events in the simulation's queue.
 
 use super::postgres::{SimId, WalRecord};
+use super::upgrade::UpgradeStep;
 use crate::{Configuration, EraHistory, Event, Message, Millis, SyncQuorum, WitnessState};
 
 #[derive(Clone, Debug)]
@@ -137,6 +138,11 @@ pub enum SimEvent {
         slot: usize,
         boot: u64,
     },
+    Upgrade {
+        slot: usize,
+        boot: u64,
+        step: UpgradeStep,
+    },
     Restart {
         slot: usize,
     },
@@ -174,6 +180,7 @@ impl SimEvent {
             | Self::RebuildDone { slot, .. }
             | Self::ShutdownProgress { slot, .. }
             | Self::WitnessReadDone { slot, .. }
+            | Self::Upgrade { slot, .. }
             | Self::PollClusters { slot, .. }
             | Self::PollWitness { slot, .. } => Some(*slot),
             Self::WitnessRead { .. }

@@ -39,6 +39,8 @@ pub enum FaultKind {
     ToggleSlow,
     WitnessUnreachable,
     Fence,
+    /// A major version upgrade is requested.
+    Upgrade,
     /// One cluster of a multi-cluster store is partitioned from the others.
     ClusterPartition,
     /// All instances in one cluster are down.

@@ -18,6 +18,8 @@ pub struct WalRecord {
     pub previous_hash: u64,
     pub term: Term,
     pub commit: bool,
+    /// Whether the record stands for a major version upgrade.
+    pub upgrade: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -62,7 +64,13 @@ impl Wal {
             previous_hash,
             term,
             commit,
+            upgrade: false,
         });
+    }
+
+    /// Returns the number of major version upgrades.
+    pub fn major(&self) -> usize {
+        self.records.iter().filter(|r| r.upgrade).count()
     }
 
     /// Returns the actual eras of this WAL, omitting those that start before `oldest`.

@@ -39,7 +39,12 @@ impl World {
                 },
             );
         }
-        if !self.slots[i].pg.wal.can_stream_from(&self.slots[j].pg.wal) {
+        let (wal, upstream_wal) = (&self.slots[i].pg.wal, &self.slots[j].pg.wal);
+        let majors = wal.major().cmp(&upstream_wal.major());
+        if majors.is_ne() || !wal.can_stream_from(upstream_wal) {
+            if majors.is_lt() {
+                self.deliver_if_same_boot(i, self.slots[i].boot, Event::PeerUpgraded(upstream));
+            }
             let (now, boot, run) = (self.now, self.slots[i].boot, self.slots[i].pg.run);
             let since = *self.slots[i].pg.rejected_since.get_or_insert(now);
             if now >= since + 1_000 {
@@ -434,6 +439,9 @@ impl World {
                     since,
                 },
             );
+        }
+        if self.run_pg_upgrade(i) {
+            return;
         }
         self.stop_postgres(i, PostgresState::Stopped);
         self.deliver_if_same_boot(i, boot, Event::StoppedCleanly { end: Some(end) });

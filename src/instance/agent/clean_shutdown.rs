@@ -83,7 +83,9 @@ impl LocalPostgres {
         timeout: Duration,
         successor: Option<String>,
     ) -> Option<Lsn> {
-        self.shut_down_with_notice(timeout, successor).await.0
+        self.shut_down_with_notice(timeout, successor, Duration::ZERO)
+            .await
+            .0
     }
 
     /// Like [`Self::shut_down_cleanly`], but also returns the notice that keeps the poolers paused.
@@ -91,6 +93,7 @@ impl LocalPostgres {
         &self,
         timeout: Duration,
         successor: Option<String>,
+        consumer_timeout: Duration,
     ) -> (Option<Lsn>, Option<SwitchoverNotice>) {
         let mut started_at = Instant::now();
         let mut senders = WalSenders::default();
@@ -132,12 +135,15 @@ impl LocalPostgres {
         };
         let process = process_tree.postmaster();
         let _ = process.signal(Signal::SIGINT);
-        // The shutdown checkpoint would wait until each logical consumer has confirmed everything,
-        // which some never do. They resume from their replication slots.
-        for sender in &senders.logical {
-            let _ = sender.signal(Signal::SIGTERM);
-        }
+        let signaled_at = Instant::now();
         while process.is_alive() {
+            // The shutdown checkpoint would wait until each logical consumer has confirmed
+            // everything, which some never do. They resume from their replication slots.
+            if signaled_at.elapsed() >= consumer_timeout {
+                for sender in senders.logical.drain(..) {
+                    let _ = sender.signal(Signal::SIGTERM);
+                }
+            }
             if started_at.elapsed() >= timeout {
                 warn!(timeout = ?timeout, "fast shutdown of PostgreSQL timed out; forcing an immediate shutdown");
                 let _ = self.stop_immediately().await;

@@ -14,6 +14,9 @@ use super::upstream::UpstreamState;
 use super::{Agent, voter_ids};
 use domicile_failover::{Effect, FailoverMilestone, Message, PersistentState};
 
+/// A logical replication slot survives an upgrade only if its consumer has read all changes.
+const CONSUMER_TIMEOUT: Duration = Duration::from_secs(10);
+
 impl Agent {
     /// Executes one effect. Slow PostgreSQL operations are only queued or started, and report their
     /// results later.
@@ -56,6 +59,10 @@ impl Agent {
                 let successor = self.node.switchover_target().cloned();
                 self.operations.push(Operation::ShutDownCleanly(successor));
             }
+            Effect::Upgrade => {
+                info!("stopping PostgreSQL on this primary for a major version upgrade");
+                self.operations.push(Operation::Restart(CONSUMER_TIMEOUT));
+            }
             Effect::Report(milestone) => {
                 if matches!(milestone, FailoverMilestone::Promoted { .. }) {
                     self.polls.reset_standbys();
@@ -92,6 +99,7 @@ impl Agent {
             from: self.postgres.me.clone(),
             to,
             address: self.config.address,
+            major: self.majors.get(&self.config.instance).copied(),
             message,
         };
         match envelope.encode() {

@@ -17,6 +17,9 @@ pub(super) struct Envelope {
     pub(super) from: String,
     pub(super) to: String,
     pub(super) address: IpAddr,
+    /// The major version that the sender's PostgreSQL last started with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) major: Option<u32>,
     pub(super) message: Message<String>,
 }
 
@@ -93,6 +96,7 @@ mod tests {
                 from: voter.clone(),
                 to: voter.clone(),
                 address: Ipv6Addr::from(u128::MAX).into(),
+                major: Some(18),
                 message,
             };
             let body = envelope.encode().unwrap();

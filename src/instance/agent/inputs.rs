@@ -7,6 +7,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tracing::{debug, info, warn};
 
@@ -46,6 +47,8 @@ impl Agent {
                 if self.is_in_local_cluster(&from) {
                     self.learn_address(&from, envelope.address);
                 }
+                self.majors
+                    .extend(envelope.major.map(|major| (from, major)));
                 self.clusters.record_heartbeat(&envelope.message);
                 self.failover_tracker.observe_message(&envelope.message);
                 Some(Event::Message {
@@ -118,7 +121,11 @@ impl Agent {
                 }
                 self.certificate.send_replace(Some(new));
             }
-            AgentInput::Started => {
+            AgentInput::Upgrade if self.operations.is_restarting() => {}
+            AgentInput::Upgrade => return Some(Event::Upgrade),
+            AgentInput::RelinkEnded => return Some(Event::UpgradeEnded),
+            AgentInput::Started { major } => {
+                self.majors.insert(self.config.instance.clone(), major);
                 self.polls.poll_immediately();
                 // A restarted primary stays suspended until the watchdog guards it.
                 if let Role::Primary(primary) = self.node.role()
@@ -134,7 +141,7 @@ impl Agent {
                     && !self.operations.is_restarting()
                 {
                     info!("restarting PostgreSQL on this primary to lower parameters");
-                    self.operations.push(Operation::Restart);
+                    self.operations.push(Operation::Restart(Duration::ZERO));
                 }
             }
             AgentInput::Exited {

@@ -30,8 +30,8 @@ pub(super) enum Operation {
     Promote,
     /// Shuts down so that the given successor, or every standby if there is none, receives all WAL.
     ShutDownCleanly(Option<String>),
-    /// Restarts the primary's PostgreSQL as a primary.
-    Restart,
+    /// Restarts the primary's PostgreSQL as a primary. Holds how long it waits for logical consumers.
+    Restart(Duration),
     /// Waits until a standby without an upstream has replayed all its WAL.
     WaitForReplay,
     /// Queries the LSN that has been received from the given upstream.
@@ -107,7 +107,7 @@ impl OperationQueue {
     }
 
     pub(super) fn is_restarting(&self) -> bool {
-        self.any(|operation| *operation == Operation::Restart)
+        self.any(|operation| matches!(operation, Operation::Restart(_)))
     }
 
     fn any(&self, predicate: impl Fn(&Operation) -> bool) -> bool {
@@ -210,11 +210,13 @@ async fn run_operation(postgres: &LocalPostgres, operation: Operation) -> Operat
                 .shut_down_cleanly(CLEAN_SHUTDOWN_TIMEOUT, successor)
                 .await,
         ),
-        Operation::Restart => Box::pin(postgres.restart_primary())
-            .await
-            .map_or_else(failed(FailedOperation::Restart), |()| {
-                OperationOutcome::Restarted
-            }),
+        Operation::Restart(consumer_timeout) => {
+            Box::pin(postgres.restart_primary(consumer_timeout))
+                .await
+                .map_or_else(failed(FailedOperation::Restart), |()| {
+                    OperationOutcome::Restarted
+                })
+        }
         Operation::WaitForReplay => {
             if let Err(e) = postgres.ensure_no_upstream() {
                 return OperationOutcome::Failed(FailedOperation::WaitForReplay, e);

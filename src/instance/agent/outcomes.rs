@@ -42,7 +42,7 @@ impl Agent {
             OperationOutcome::Restarted => {
                 self.polls.record_response();
                 self.polls.reset_standbys();
-                None
+                self.node.is_upgrading().then_some(Event::UpgradeEnded)
             }
             OperationOutcome::Replayed(end) => Some(Event::StandbyStarted { end }),
             OperationOutcome::Received(from, end) => Some(Event::WalReceived { from, end }),

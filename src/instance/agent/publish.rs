@@ -9,7 +9,7 @@ use super::view::AgentView;
 use super::{Agent, voter_ids};
 use crate::postgres::rewind::UpstreamSource;
 use crate::replication::synchronous_standbys;
-use domicile_failover::{Node, last_common_era};
+use domicile_failover::{DesiredMode, Node, last_common_era};
 use domicile_shared::clock::boottime_ms;
 
 impl AgentView {
@@ -24,6 +24,8 @@ impl AgentView {
             history: node.persistent_state().history.clone(),
             primary: None,
             clone_source: None,
+            relink_source: None,
+            upgrading: node.is_upgrading(),
             upstream: None,
             sync_standby_names: synchronous_standbys::UNSATISFIABLE_QUORUM.to_owned(),
             quorum_effective_since: None,
@@ -56,6 +58,12 @@ impl Agent {
         };
         let view = AgentView {
             clone_source: primary.as_deref().and_then(|name| self.clone_source(name)),
+            relink_source: match self.node.desired_mode() {
+                DesiredMode::RelinkFrom(voter) => self
+                    .directory
+                    .upstream(voter_ids::instance_of(&voter), self.config.port),
+                _ => None,
+            },
             primary_configuration: self.clusters.configuration_of_primary(primary.as_deref()),
             primary,
             upstream: self.following.upstream.clone(),
@@ -106,6 +114,7 @@ impl Agent {
         let shared = last_common_era(&self.node.persistent_state().history, &history);
         Some(UpstreamSource {
             upstream,
+            major: self.majors.get(primary).copied(),
             shared_timeline: shared.map(|era| era.timeline),
             history,
         })

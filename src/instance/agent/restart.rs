@@ -1,14 +1,14 @@
 //! The failover agent's restart of the primary's PostgreSQL without an election, which is the only
-//! way to lower parameters such as `max_connections`.
+//! way to lower parameters such as `max_connections`. A major version upgrade is such a restart too.
 //!
 //! The agent keeps its lease, and PostgreSQL keeps its timeline and its quorum. To the failover
 //! protocol, the restart is therefore only a pause. The instance manager starts the new postmaster
 //! suspended, and only while this operation runs. A detach thus either prevents the start or finds
 //! the process, and the process never runs unless the watchdog guards it.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use nix::sys::signal::Signal;
 use tokio::time::sleep;
 
@@ -24,21 +24,33 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl LocalPostgres {
-    /// Shuts PostgreSQL down, and waits until it accepts writes again.
-    pub async fn restart_primary(&self) -> anyhow::Result<()> {
+    /// Shuts PostgreSQL down, and waits until it accepts writes again. Logical consumers get
+    /// `consumer_timeout` to read all changes.
+    pub async fn restart_primary(&self, consumer_timeout: Duration) -> anyhow::Result<()> {
         // Poolers hold their clients' transactions until the notice is dropped.
-        let (_, _notice) = self.shut_down_with_notice(SHUTDOWN_TIMEOUT, None).await;
+        let (_, _notice) = self
+            .shut_down_with_notice(SHUTDOWN_TIMEOUT, None, consumer_timeout)
+            .await;
         // Crash recovery may replay prepared transactions that exceed the lower limits, and the
         // standbys could not take over while it runs.
         ensure!(
             wal::is_shut_down_cleanly(&self.data_dir),
             "PostgreSQL did not shut down cleanly within {SHUTDOWN_TIMEOUT:?}"
         );
-        tokio::time::timeout(START_TIMEOUT, self.wait_for_start())
-            .await
-            .with_context(|| {
-                format!("timed out after {START_TIMEOUT:?} waiting for PostgreSQL to start")
-            })?
+        tokio::select! {
+            started = self.wait_for_start() => started,
+            () = self.wait_for_start_timeout() => anyhow::bail!("timed out after {START_TIMEOUT:?} waiting for PostgreSQL to start"),
+        }
+    }
+
+    async fn wait_for_start_timeout(&self) {
+        let mut since = Instant::now();
+        while since.elapsed() < START_TIMEOUT {
+            sleep(START_TIMEOUT / 100).await;
+            if self.server.is_primary_start_delayed() {
+                since = Instant::now();
+            }
+        }
     }
 
     async fn wait_for_start(&self) -> anyhow::Result<()> {

@@ -10,7 +10,7 @@ use super::{Agent, voter_ids};
 use crate::postgres::conninfo::Upstream;
 use crate::postgres::settings;
 use crate::replication::relay::{LocalWalEnd, RelayPeer};
-use domicile_failover::LocalState;
+use domicile_failover::{Event, LocalState};
 use domicile_shared::clock::boottime_ms;
 
 /// The standby's configured or pending upstream.
@@ -34,6 +34,18 @@ impl Agent {
             ..UpstreamState::default()
         };
         self.follow(voter, wal_end);
+    }
+
+    pub(super) async fn relink_if_upstream_upgraded(&mut self) {
+        let LocalState::Following { upstream, .. } = self.node.local_state() else {
+            return;
+        };
+        let majors = [&self.config.instance, voter_ids::instance_of(upstream)];
+        if let [Some(own), Some(other)] = majors.map(|name| self.majors.get(name))
+            && own < other
+        {
+            self.step(Event::PeerUpgraded(upstream.clone())).await;
+        }
     }
 
     /// Configures the upstream if an earlier attempt failed because its address was unknown or

@@ -26,8 +26,13 @@ pub enum AgentInput {
     Store(Arc<PrivacyDataStore>),
     /// The TLS certificate was loaded or renewed.
     Certificate(Certificate),
-    /// PostgreSQL was started.
-    Started,
+    /// PostgreSQL was started, with this major version.
+    Started { major: u32 },
+    /// The primary must stop PostgreSQL for a major version upgrade. Ignored during a change of
+    /// role or quorum.
+    Upgrade,
+    /// The attempt to relink the data directory has ended.
+    RelinkEnded,
     /// PostgreSQL exited.
     Exited {
         /// The postmaster that exited. Another may have been started since.
@@ -74,6 +79,10 @@ pub struct AgentView {
     pub primary: Option<String>,
     /// The primary to clone or rewind from.
     pub clone_source: Option<UpstreamSource>,
+    /// The upgraded instance to relink from.
+    pub relink_source: Option<Upstream>,
+    /// Whether this instance has begun an upgrade or a relink, and not yet run PostgreSQL again.
+    pub upgrading: bool,
     /// The upstream that PostgreSQL is configured to stream from.
     pub upstream: Option<Upstream>,
     /// The value of `synchronous_standby_names` that PostgreSQL enforces.

@@ -159,6 +159,7 @@ fn fake_and_writer() -> (SharedFake, StatusWriter) {
         app: "/".into(),
         roles: "/".into(),
         bin: None,
+        upgrade_image: None,
     });
     (fake, StatusWriter::new(client, config))
 }

@@ -81,7 +81,9 @@ async fn try_take_base_backup(
     let session = Session::connect(&args.run_dir, args.port, "postgres", STATEMENT_TIMEOUT).await?;
     let store_bucket =
         BackupBucket::open(&destination.destination, &destination.credentials)?.with_retries();
-    let lineage_dir = wait_for_lineage(&store_bucket, &destination.destination.store_uid).await?;
+    let major = crate::postgres::data_directory::major_version(&args.data);
+    let lineage_dir =
+        wait_for_lineage(&store_bucket, &destination.destination.store_uid, major).await?;
     let bucket = store_bucket.with_subdir(&lineage_dir);
     let manifest_key = format!("{}{BACKUP_METADATA_FILE}", base_backup_dir(id));
     if bucket.get(&manifest_key, 64 << 10).await?.is_some() {
@@ -122,10 +124,14 @@ async fn try_take_base_backup(
     Ok(())
 }
 
-async fn wait_for_lineage(bucket: &BackupBucket, archive_id: &str) -> anyhow::Result<String> {
+async fn wait_for_lineage(
+    bucket: &BackupBucket,
+    archive_id: &str,
+    major: Option<u32>,
+) -> anyhow::Result<String> {
     let (started_at, mut backoff) = (Instant::now(), WAL_POLL_BACKOFF);
     loop {
-        if let Some(dir) = lineage::find_latest(bucket, archive_id).await? {
+        if let Some(dir) = lineage::find_latest_of_version(bucket, archive_id, major).await? {
             return Ok(dir);
         }
         anyhow::ensure!(

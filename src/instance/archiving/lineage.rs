@@ -3,8 +3,8 @@
 //! lineage's metadata.
 //!
 //! If the archived WAL is not a prefix of the local history, a new lineage is started and the old
-//! one is left untouched. That happens, for example, after a user has accepted data loss, or when a
-//! store (a replicated PostgreSQL cluster) adopts an old volume.
+//! one is left untouched. That happens, for example, after a major version upgrade, after a user has
+//! accepted data loss, or when a store (a replicated PostgreSQL cluster) adopts an old volume.
 //!
 //! Timeline IDs can repeat, so histories are also compared by term. A term is the number of the
 //! election that chose a primary.
@@ -17,6 +17,7 @@ use tracing::info;
 
 use super::control::ArchiverDirective;
 use super::{parse_reported_lsn, wal_dir};
+use crate::postgres::data_directory;
 use crate::postgres::session::Session;
 use crate::postgres::wal::{self, TimelineHistory};
 use crate::restore::provenance;
@@ -67,9 +68,13 @@ impl LocalWalHistory {
                 format!("failed to read the history file of timeline {timeline}")
             })?
         };
+        let current: String = row.try_get(0)?;
+        let original =
+            data_directory::original_identifier(data)?.context("PGDATA has no control file")?;
         Ok(Self {
             metadata: LineageMetadata {
-                system_identifier: row.try_get(0)?,
+                upgraded_identifier: Some(current).filter(|current| *current != original),
+                system_identifier: original,
                 segment_bytes: u64::try_from(row.try_get::<_, i64>(1)?)?,
                 postgres: u32::try_from(row.try_get::<_, i32>(2)?)?,
                 database: directive.database.clone(),
@@ -80,7 +85,7 @@ impl LocalWalHistory {
             },
             timeline,
             ancestors,
-            eras: EraHistory::new(),
+            eras: directive.eras.clone(),
         })
     }
 
@@ -141,6 +146,24 @@ pub async fn find_latest(bucket: &BackupBucket, store_uid: &str) -> anyhow::Resu
     Ok(lineages.max().map(|(_, dir)| dir))
 }
 
+/// Returns the store's latest lineage, unless it was written by another major version than `major`.
+pub async fn find_latest_of_version(
+    bucket: &BackupBucket,
+    store_uid: &str,
+    major: Option<u32>,
+) -> anyhow::Result<Option<String>> {
+    let Some(dir) = find_latest(bucket, store_uid).await? else {
+        return Ok(None);
+    };
+    let stored = bucket
+        .get(&format!("{dir}{LINEAGE_FILE}"), MAX_METADATA_BYTES)
+        .await?;
+    let stored = stored.and_then(|bytes| serde_json::from_slice::<LineageMetadata>(&bytes).ok());
+    Ok(stored
+        .is_none_or(|stored| Some(stored.postgres) == major)
+        .then_some(dir))
+}
+
 /// Returns the lineage that the local WAL continues, and the LSN at which archiving resumes. The
 /// LSN is `None` if the lineage has no WAL yet. Creates a new lineage if the latest one does not
 /// match.
@@ -156,9 +179,12 @@ pub async fn find_or_create(
         let stored = lineage.get(LINEAGE_FILE, MAX_METADATA_BYTES).await?;
         let stored: Option<LineageMetadata> =
             stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        // A lifecycle rule may have expired `line.json`. The WAL history alone then decides.
-        let same_system = stored.as_ref().is_none_or(|stored| {
+        // A lifecycle rule may have expired `line.json`. The WAL history alone then decides, unless
+        // the lineage could be from before an upgrade.
+        let was_never_upgraded = local.metadata.upgraded_identifier.is_none();
+        let same_system = stored.as_ref().map_or(was_never_upgraded, |stored| {
             stored.system_identifier == local.metadata.system_identifier
+                && stored.upgraded_identifier == local.metadata.upgraded_identifier
                 && stored.segment_bytes == local.metadata.segment_bytes
         });
         // Earlier releases did not record the database owner.

@@ -13,6 +13,7 @@ use futures::StreamExt as _;
 use jiff::Timestamp;
 use tracing::{info, warn};
 
+use super::configuration::with_shared_settings;
 use super::control::{ArchiverDirective, ArchiverStatus};
 use super::lineage::{self, LocalWalHistory};
 use super::{durable_lsn, slot, wal_dir};
@@ -57,12 +58,19 @@ impl WalUploader {
         directive: &ArchiverDirective,
         data: &Path,
     ) -> anyhow::Result<Self> {
-        let term = directive.term;
-        let mut history = LocalWalHistory::query(session, data, directive).await?;
-        history.eras.clone_from(&directive.eras);
+        let history = LocalWalHistory::query(session, data, directive).await?;
         // Create the replication slot first, so that the existing WAL is retained until it is
         // uploaded.
         slot::ensure(session).await?;
+        Self::resume(destination, history, directive.term, data).await
+    }
+
+    async fn resume(
+        destination: &BackupSecret,
+        history: LocalWalHistory,
+        term: u64,
+        data: &Path,
+    ) -> anyhow::Result<Self> {
         let (bucket, end) = lineage::find_or_create(destination, &history, term).await?;
         let segment_bytes = history.metadata.segment_bytes;
         let dir = wal_dir(data);
@@ -108,9 +116,24 @@ impl WalUploader {
         let Some(durable) = durable_lsn::query(session).await? else {
             return Ok(());
         };
+        let before = (self.next_segment_lsn, self.archived_lsn);
+        let uploaded = self.upload_towards(durable).await;
+        if before != (self.next_segment_lsn, self.archived_lsn) {
+            // The replication slot may have been invalidated by a write load that filled the
+            // volume.
+            slot::ensure(session).await?;
+            slot::advance(session, self.archived_lsn).await?;
+        }
+        status.archived = Some(self.archived_lsn);
+        status.behind = durable.saturating_sub(self.archived_lsn);
+        status.sent = self.uploaded_bytes;
+        uploaded
+    }
+
+    /// Uploads the next part of the WAL before `durable`.
+    async fn upload_towards(&mut self, durable: u64) -> anyhow::Result<()> {
         let segment_bytes = self.history.metadata.segment_bytes;
         let partial_interval = Duration::from_secs(self.destination.destination.tail_seconds);
-        let before = (self.next_segment_lsn, self.archived_lsn);
         // Upload the timeline history first, because a restore needs to know where the timelines
         // forked.
         if !self.history_file_uploaded && durable > self.history.fork_lsn() {
@@ -161,15 +184,6 @@ impl WalUploader {
             self.archived_lsn = durable;
             self.partial_uploaded_at = Some(Instant::now());
         }
-        if before != (self.next_segment_lsn, self.archived_lsn) {
-            // The replication slot may have been invalidated by a write load that filled the
-            // volume.
-            slot::ensure(session).await?;
-            slot::advance(session, self.archived_lsn).await?;
-        }
-        status.archived = Some(self.archived_lsn);
-        status.behind = durable.saturating_sub(self.archived_lsn);
-        status.sent = self.uploaded_bytes;
         failed.map_or(Ok(()), Err)
     }
 
@@ -253,6 +267,47 @@ impl WalUploader {
             partial_len: partial_length,
         };
         Ok(self.bucket.put(&object.name(), packed).await?)
+    }
+}
+
+/// Completes the lineage of a primary that stops for a major version upgrade.
+pub struct FinalWalUpload {
+    destination: BackupSecret,
+    history: LocalWalHistory,
+    term: u64,
+    data: PathBuf,
+}
+
+impl FinalWalUpload {
+    /// Call this while PostgreSQL runs.
+    pub async fn prepare(
+        session: &Session,
+        destination: &BackupSecret,
+        directive: &ArchiverDirective,
+        data: &Path,
+    ) -> anyhow::Result<Self> {
+        Ok(Self {
+            destination: with_shared_settings(destination.clone(), directive.shared.as_ref()),
+            history: LocalWalHistory::query(session, data, directive).await?,
+            term: directive.term,
+            data: data.to_owned(),
+        })
+    }
+
+    /// Uploads the WAL up to `end`. The archiver must not be running.
+    pub async fn run(&self, end: u64) -> anyhow::Result<()> {
+        let history = self.history.clone();
+        let mut uploader =
+            WalUploader::resume(&self.destination, history, self.term, &self.data).await?;
+        while uploader.archived_lsn < end {
+            let before = (uploader.next_segment_lsn, uploader.archived_lsn);
+            uploader.upload_towards(end).await?;
+            anyhow::ensure!(
+                before != (uploader.next_segment_lsn, uploader.archived_lsn),
+                "the upload made no progress"
+            );
+        }
+        Ok(())
     }
 }
 

@@ -30,6 +30,8 @@ impl Manager {
                 }
             }
             NextStep::Clone { replace } => self.start_rebuild(*replace),
+            NextStep::Upgrade => self.start_upgrade(),
+            NextStep::Relink => self.start_relink(),
             NextStep::BecomeFirstVoter => {
                 let _ = self.channels.agent.input.send(AgentInput::Bootstrapped);
             }

@@ -70,6 +70,11 @@ impl ArchiverSupervisor {
             .filter(|_| is_persistent)
     }
 
+    /// Returns where and as what the archiver uploads, if backups are enabled.
+    pub(super) fn assignment(&self) -> Option<(&BackupSecret, &ArchiverDirective)> {
+        self.secret.as_ref().zip(self.last_directive.as_ref())
+    }
+
     /// Returns the last base backup that failed.
     pub(super) fn failed_backup(&self) -> Option<FailedBackup> {
         self.failed_backup.clone()

@@ -74,6 +74,7 @@ impl Manager {
         let hba_conf = hba::render_hba_conf(postgres.map_or(&[], |p| &p.hba));
         let text = settings::render(&ConfigurationInput {
             major: binaries.major,
+            system_identifier: self.system_identifier(),
             instance: &self.context.config.instance,
             listen: match mode {
                 RunMode::Bootstrap => "",

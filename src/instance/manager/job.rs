@@ -1,30 +1,40 @@
 //! Runs the instance manager's long jobs on the PostgreSQL data directory in the background:
-//! initdb, clone, rewind and cleanup.
+//! initdb, clone, rewind, upgrade and cleanup.
 //!
 //! Only one job runs at a time, and it never blocks the manager's loop.
 
 use std::time::Instant;
 
-use tokio::task::JoinHandle;
+use futures::FutureExt as _;
+use tokio_util::task::AbortOnDropHandle;
 use tracing::info;
 
 use super::Manager;
 use super::rebuild::{REWIND_JOB, is_rewound};
+use super::upgrade::{RELINK_JOB, UPGRADE_JOB};
 use crate::agent::AgentInput;
 use domicile_shared::progress::ProgressMeter;
 
-/// A background task and, once it has finished, its result.
+/// A background task and, once it has finished, its result. Dropping it aborts the task.
 pub(super) struct BackgroundTask<T> {
-    pub(super) handle: JoinHandle<T>,
+    pub(super) handle: AbortOnDropHandle<T>,
     pub(super) result: Option<Result<T, tokio::task::JoinError>>,
 }
 
 impl<T: Send + 'static> BackgroundTask<T> {
     pub(super) fn spawn(future: impl Future<Output = T> + Send + 'static) -> Self {
         Self {
-            handle: tokio::spawn(future),
+            handle: AbortOnDropHandle::new(tokio::spawn(future)),
             result: None,
         }
+    }
+
+    /// Stores the result if there is one, and returns whether there is.
+    pub(super) fn is_finished(&mut self) -> bool {
+        if self.result.is_none() {
+            self.result = (&mut self.handle).now_or_never();
+        }
+        self.result.is_some()
     }
 
     /// Waits for the task to finish and stores its result. Never completes if there is no
@@ -83,6 +93,9 @@ impl Manager {
             && let Some(result) = job.task.result
         {
             let elapsed = job.started_at.elapsed();
+            if job.name == RELINK_JOB {
+                self.end_relink(result.as_ref().ok().and_then(|r| r.as_ref().err()));
+            }
             match result {
                 Ok(Ok(())) => {
                     info!(
@@ -106,6 +119,10 @@ impl Manager {
                     info!(reason = %format!("{error:#}"), "the data directory was not rewound; re-cloning it instead");
                     self.rebuild.source_history = None;
                     self.rebuild.rewind_failed = true;
+                }
+                // The old version starts without a delay.
+                Ok(Err(error)) if job.name == UPGRADE_JOB => {
+                    self.record_upgrade_error(format!("{error:#}"));
                 }
                 Ok(Err(error)) => {
                     self.rebuild.source_history = None;

@@ -116,7 +116,9 @@ impl Manager {
             RunMode::Standby | RunMode::Bootstrap => start()?,
         };
         self.context.metrics.record_postgres_start();
-        let _ = self.channels.agent.input.send(AgentInput::Started);
+        let _ = self.channels.agent.input.send(AgentInput::Started {
+            major: binaries.major,
+        });
         self.postgres = Some(RunningPostgres::new(process));
         Ok(())
     }

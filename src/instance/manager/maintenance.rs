@@ -149,6 +149,7 @@ impl Manager {
                 self.reconcile_declared(mode);
                 if mode == RunMode::Primary {
                     self.reconcile_import();
+                    self.reconcile_upgrade(&server_status).await;
                 }
                 self.clean_up_residue(mode, &server_status);
             }

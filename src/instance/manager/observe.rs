@@ -13,8 +13,7 @@ use super::plan::{self, AssignedRole, Freshness, ObservedInstance, ServerState};
 use crate::agent::AgentInput;
 use crate::apiserver::store_view;
 use crate::multi_cluster;
-use crate::postgres::binaries;
-use crate::postgres::data_directory::VolumeContent;
+use crate::postgres::binaries::{BinariesError, Installations};
 use crate::postgres::postmaster::RunMode;
 use domicile_failover::DesiredMode;
 use domicile_shared::tls::Certificate;
@@ -52,22 +51,11 @@ impl Manager {
         if self.postgres.is_none() && self.job.is_none() {
             self.disk.content = self.context.volume.content();
         }
-        if !matches!(self.disk.binaries, Some(Ok(_))) {
-            let data_major = match &self.disk.content {
-                VolumeContent::Cluster(c) => Some(c.major),
-                _ => None,
-            };
-            let found = binaries::find(
-                self.context.config.bin.as_deref(),
-                data_major,
-                &self.context.children,
-            )
-            .await;
-            self.disk.binaries = Some(found);
-        }
         self.clear_finished_rebuild();
         self.report_wiped_volume();
         self.collect_job();
+        self.select_binaries().await;
+        self.observe_upgrade();
         if let Some(error) = self.channels.agent.server.take_restart_error() {
             self.parameters.failed_decrease = Some(error);
         }
@@ -86,6 +74,50 @@ impl Manager {
         self.poll_postgres().await;
         self.allow_switchover_if_slots_ready();
         self.observed_state()
+    }
+
+    /// Selects the installation for the data's major version, or for the primary's if this instance
+    /// is about to clone it.
+    async fn select_binaries(&mut self) {
+        let (config, disk) = (&self.context.config, &mut self.disk);
+        if !matches!(disk.binaries, Some(Ok(_))) {
+            let previous = Some(config.previous_postgres.as_path());
+            let found =
+                Installations::find(config.bin.as_deref(), previous, &self.context.children);
+            disk.installations = Some(found.await);
+        }
+        let Some(installations) = &self.disk.installations else {
+            return;
+        };
+        if self.postgres.is_some() || self.job.is_some() {
+            return;
+        }
+        let source = self.channels.agent.view.borrow().clone_source.clone();
+        let primary = source.and_then(|source| source.major);
+        let data = self.disk.data_major();
+        if let Some((data, primary)) = data.zip(primary)
+            && data != primary
+            && !installations.has(data)
+            && installations.has(primary)
+        {
+            // This volume has missed an upgrade, or has one that the store has abandoned.
+            let _ = self.channels.agent.input.send(AgentInput::Stranded);
+        }
+        let selected = match (self.assigned_role(), primary) {
+            (AssignedRole::Rebuild { .. }, Some(primary)) if installations.has(primary) => {
+                installations.select(Some(primary))
+            }
+            (AssignedRole::Rebuild { .. }, Some(primary)) => installations
+                .select(Some(primary))
+                .and(Err(BinariesError::PrimaryVersionMissing(primary))),
+            _ => installations.select(data),
+        };
+        let selected = Some(selected.cloned());
+        if self.disk.binaries != selected {
+            self.disk.binaries = selected;
+            self.parameters.discard_validation();
+            self.archiving = Default::default();
+        }
     }
 
     fn apply_certificate(&self, certificate: Certificate) {
@@ -109,7 +141,10 @@ impl Manager {
         match &view.desired_mode {
             DesiredMode::Stopped => AssignedRole::Fenced,
             DesiredMode::Primary if self.channels.agent.server.may_start_primary() => {
-                AssignedRole::RestartingPrimary
+                match self.upgrade.requested.is_some() && view.upgrading {
+                    true => AssignedRole::UpgradingPrimary,
+                    false => AssignedRole::RestartingPrimary,
+                }
             }
             DesiredMode::Primary => AssignedRole::Primary,
             // The agent has been notified of the finished clone but has not updated its view yet.
@@ -124,6 +159,8 @@ impl Manager {
                     source_ready: view.clone_source.is_some(),
                 }
             }
+            DesiredMode::RelinkFrom(_) if self.rebuild.relinked => AssignedRole::Standby,
+            DesiredMode::RelinkFrom(_) => AssignedRole::Relink,
             DesiredMode::Standby if view.configuration.is_none() => AssignedRole::Unknown,
             DesiredMode::Standby => AssignedRole::Standby,
         }

@@ -69,6 +69,11 @@ impl ParameterState {
             .is_some_and(|t| t.requested == *requested)
     }
 
+    /// Requires another validation, because the major version has changed.
+    pub(super) fn discard_validation(&mut self) {
+        (self.validated, self.validation_task) = (None, None);
+    }
+
     /// Starts validating `requested`, unless it is already validated or a validation is in
     /// progress.
     pub(super) fn start_validation(

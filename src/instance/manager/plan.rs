@@ -66,6 +66,10 @@ pub enum AssignedRole {
     Primary,
     /// The instance is the primary, and the failover agent has stopped PostgreSQL to restart it.
     RestartingPrimary,
+    /// Like `RestartingPrimary`, but the data directory must be upgraded first.
+    UpgradingPrimary,
+    /// The upstream runs a newer major version, to which this standby must be upgraded.
+    Relink,
     /// The data directory is no longer valid and must be rewound or re-cloned.
     Rebuild {
         /// Whether a primary is available as the source.
@@ -138,6 +142,10 @@ pub enum NextStep {
         /// Whether an existing data directory is replaced.
         replace: bool,
     },
+    /// Upgrade the primary's data directory to the image's major version.
+    Upgrade,
+    /// Upgrade a standby's data directory to the major version of its upstream.
+    Relink,
     /// Make this instance the first voter, now that the store's status records its system
     /// identifier.
     BecomeFirstVoter,
@@ -179,6 +187,9 @@ pub fn next_step(observed: &ObservedInstance) -> NextStep {
             if observed.role == (AssignedRole::Rebuild { source_ready: true }) =>
         {
             NextStep::Stop("the data directory must be rewound or re-cloned".to_owned())
+        }
+        (ServerState::Running(_), _) if observed.role == AssignedRole::Relink => {
+            NextStep::Stop("the upstream has been upgraded".to_owned())
         }
         // Any other unmet condition, such as a missing certificate mount, a changed image or an
         // unreachable API server, only prevents a start. It is no reason to stop a running server.
@@ -316,10 +327,11 @@ fn check_compatible(
             observed.name
         )));
     }
-    if cluster.major != major {
+    // A clone has the primary's version, whichever the replaced data had.
+    if cluster.major != major && observed.role != (AssignedRole::Rebuild { source_ready: true }) {
         return Err(NextStep::Fail(format!(
             "this volume was initialized by PostgreSQL {}, but the image has PostgreSQL {major}; the volume was not modified. Set \
-             postgres.image back to a PostgreSQL {} image",
+             postgres.image back to a PostgreSQL {} image, or name one in postgres.upgrade.fromImage",
             cluster.major, cluster.major
         )));
     }
@@ -372,6 +384,8 @@ fn plan_existing_data(
         }
         AssignedRole::Unknown | AssignedRole::Standby => Ok(RunMode::Standby),
         AssignedRole::RestartingPrimary => Ok(RunMode::Primary),
+        AssignedRole::UpgradingPrimary => Err(prepare_job(observed, NextStep::Upgrade)),
+        AssignedRole::Relink => Err(prepare_job(observed, NextStep::Relink)),
         AssignedRole::Primary => match observed.server {
             ServerState::Running(mode @ (RunMode::Standby | RunMode::Primary)) => Ok(mode),
             _ => Err(NextStep::Wait(

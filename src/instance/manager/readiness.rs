@@ -87,6 +87,7 @@ fn role_and_readiness(input: &ReadinessInput<'_>) -> (InstanceRole, Result<(), N
         }
         NextStep::InitDb => return starting("initializing the data directory with initdb"),
         NextStep::Clone { .. } => return starting("cloning the data directory from the primary"),
+        NextStep::Upgrade | NextStep::Relink => return starting("upgrading the data directory"),
         NextStep::Start(_) => return starting("starting PostgreSQL"),
         NextStep::Serve(mode) => *mode,
     };

@@ -26,6 +26,8 @@ pub(super) struct RebuildState {
     pub(super) source_history: Option<EraHistory>,
     /// The rebuild has finished, but the agent has not processed that yet.
     pub(super) finished: bool,
+    /// Like `finished`, for an attempt to relink.
+    pub(super) relinked: bool,
     /// The data directory was rewound, and does not count toward the quorum yet.
     pub(super) rewound: bool,
     /// The rewind failed, so the next attempt is a clone.
@@ -44,6 +46,7 @@ impl RebuildState {
         Self {
             source_history: None,
             finished: false,
+            relinked: false,
             rewound: is_rewound(volume),
             rewind_failed: false,
             reported_lost: false,
@@ -90,7 +93,7 @@ impl Manager {
         self.rebuild.source_history = Some(source.history.clone());
         // Rewind only once. A data directory that is still unusable afterward must be re-cloned.
         let can_rewind = replace
-            && matches!(self.disk.content, VolumeContent::Cluster(_))
+            && self.disk.data_major() == Some(job_context.binaries.major)
             && !self.rebuild.rewound;
         if can_rewind && !self.rebuild.rewind_failed {
             let description = format!(
@@ -169,6 +172,7 @@ impl Manager {
         ) {
             self.rebuild.finished = false;
         }
+        self.rebuild.relinked &= matches!(view.desired_mode, DesiredMode::RelinkFrom(_));
     }
 
     /// Tells the agent that the volume no longer holds any data, which the agent cannot detect

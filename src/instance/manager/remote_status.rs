@@ -112,6 +112,7 @@ fn to_remote_instance(entry: &InstanceStatus) -> InstanceElsewhere {
         feature_level: entry.feature_level,
         records_erasures: entry.records_erasures,
         archive_trouble: entry.archive_trouble.clone(),
+        upgrade: entry.upgrade.clone(),
         witness_silent: entry.witness_silent,
         shared_secret: entry.shared_secret.clone(),
     }

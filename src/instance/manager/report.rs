@@ -366,9 +366,9 @@ impl Manager {
             .map(volume_growth::format_quantity)
     }
 
-    fn system_identifier(&self) -> Option<String> {
+    pub(super) fn system_identifier(&self) -> Option<&str> {
         match &self.disk.content {
-            VolumeContent::Cluster(c) => Some(c.system_identifier.clone()),
+            VolumeContent::Cluster(c) => Some(&c.system_identifier),
             _ => None,
         }
     }
@@ -383,7 +383,7 @@ impl Manager {
         if bootstrapping && !self.maintenance.roles_ready {
             return None;
         }
-        self.system_identifier()
+        self.system_identifier().map(str::to_owned)
     }
 
     /// Returns whether this instance is the primary of a store without a system identifier. Also
@@ -467,6 +467,8 @@ impl Manager {
             parameters_trouble: self.parameters_error(),
             ledger_schema: Some(domicile_ledger::migrate::SCHEMA_VERSION),
             import: self.import_status(),
+            runs_previous_version: self.runs_previous_version().then_some(true),
+            upgrade: self.upgrade_status(view.serving, state.ready.is_ok()),
             feature_level: Some(feature_level::CURRENT),
             ..InstanceStatus::default()
         }
@@ -513,7 +515,7 @@ impl Manager {
             message: state.message.clone(),
             postgres_version: self.postgres_version(),
             timeline: responding.then_some(server_status.timeline),
-            system_identifier: self.system_identifier(),
+            system_identifier: self.system_identifier().map(str::to_owned),
             position: responding.then(|| server_status.lsn.clone()),
             durable,
             synchronous: (responding && !standby).then(|| Synchronous {

@@ -142,6 +142,11 @@ fn shared_fields(
             .archive_trouble
             .clone()
             .filter(|_| entry.role == Some(InstanceRole::Primary)),
+        // All blockers might not fit in a frame.
+        upgrade: entry.upgrade.clone().map(|mut upgrade| {
+            upgrade.blockers.truncate(1);
+            upgrade
+        }),
         witness_silent: entry.witness_silent,
         shared_secret: entry.shared_secret.clone(),
         ..InstanceStatus::default()

@@ -11,11 +11,12 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use tokio::process::Command;
 
+use super::jobs::ProcessGroupGuard;
 use super::reaper::ChildRegistry;
+use crate::upgrade::previous;
+use domicile_api::privacy_data_store::SUPPORTED_MAJOR_VERSIONS;
 use domicile_failover::Lsn;
 use domicile_shared::lsn::parse_lsn;
-
-pub const SUPPORTED_MAJOR_VERSIONS: std::ops::RangeInclusive<u32> = 15..=18;
 
 /// A PostgreSQL installation in the image.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +27,7 @@ pub struct PostgresBinaries {
     /// The full version, such as "17.6".
     pub version: String,
     /// The directory of PostgreSQL's loadable libraries, if it was found.
-    library_dir: Option<PathBuf>,
+    pub(crate) library_dir: Option<PathBuf>,
 }
 
 impl PostgresBinaries {
@@ -43,7 +44,7 @@ impl PostgresBinaries {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BinariesError {
     #[error(
-        "the image has PostgreSQL {0}, but only versions 15 to 18 are supported; set postgres.image to a supported version"
+        "the image has PostgreSQL {0}, but only versions 15 to 19 are supported; set postgres.image to a supported version"
     )]
     UnsupportedVersion(String),
     #[error(
@@ -51,18 +52,82 @@ pub enum BinariesError {
          /usr/local/bin or PATH); set postgres.image to a PostgreSQL image"
     )]
     NotFound,
+    #[error(
+        "postgres.upgrade.fromImage is based on {0}, but postgres.image on {1}, whose collations may sort differently; use two images \
+         of the same distribution release"
+    )]
+    OtherDistribution(String, String),
+    #[error(
+        "the programs of postgres.upgrade.fromImage do not run in postgres.image, which must have the system libraries that they need"
+    )]
+    PreviousUnusable,
+    #[error(
+        "the primary runs PostgreSQL {0}, which this pod lacks; set postgres.image to a PostgreSQL {0} image, or name one in \
+         postgres.upgrade.fromImage"
+    )]
+    PrimaryVersionMissing(u32),
 }
 
-/// Finds a supported PostgreSQL installation, preferring `preferred_major` and otherwise the newest
-/// version.
-pub async fn find(
-    configured_dir: Option<&Path>,
-    preferred_major: Option<u32>,
+/// The PostgreSQL installations in a container.
+#[derive(Clone, Debug)]
+pub struct Installations {
+    /// Those of the image, newest first.
+    image: Result<Vec<PostgresBinaries>, BinariesError>,
+    /// The one that was copied into the pod for a major version upgrade.
+    previous: Option<Result<PostgresBinaries, BinariesError>>,
+}
+
+impl Installations {
+    /// Searches `configured_dir`, or else the usual places. `previous_dir` is the target of
+    /// [`previous::install`].
+    pub async fn find(
+        configured_dir: Option<&Path>,
+        previous_dir: Option<&Path>,
+        children: &ChildRegistry,
+    ) -> Self {
+        let previous = match previous_dir.and_then(previous::find_bin_dir) {
+            Some(Ok(dir)) => {
+                let found = inspect_dirs(vec![dir], children).await.ok();
+                let found = found.and_then(|mut found| found.pop());
+                Some(found.ok_or(BinariesError::PreviousUnusable))
+            }
+            other => other.and_then(Result::err).map(Err),
+        };
+        let image = inspect_dirs(candidate_dirs(configured_dir), children).await;
+        Self { image, previous }
+    }
+
+    /// Returns the installation of `major` if there is one, and otherwise the image's newest.
+    pub fn select(&self, major: Option<u32>) -> Result<&PostgresBinaries, BinariesError> {
+        let image = self.image.as_ref().map_err(Clone::clone)?;
+        let mut all = image.iter().chain(self.previous.iter().flatten());
+        match (all.find(|found| Some(found.major) == major), &self.previous) {
+            (Some(found), _) => Ok(found),
+            (None, Some(Err(error))) if major.is_some() => Err(error.clone()),
+            (None, _) => image.first().ok_or(BinariesError::NotFound),
+        }
+    }
+
+    /// Returns whether only the installation that was copied into the pod has this major version.
+    pub(crate) fn is_previous(&self, major: u32) -> bool {
+        let mut image = self.image.iter().flatten();
+        self.has(major) && image.all(|found| found.major != major)
+    }
+
+    #[must_use]
+    pub fn has(&self, major: u32) -> bool {
+        self.select(Some(major))
+            .is_ok_and(|found| found.major == major)
+    }
+}
+
+/// Returns the supported installations in `dirs`, newest first. Fails if there is none.
+async fn inspect_dirs(
+    dirs: Vec<PathBuf>,
     children: &ChildRegistry,
-) -> Result<PostgresBinaries, BinariesError> {
-    let mut found = Vec::new();
-    let mut unsupported = None;
-    for dir in candidate_dirs(configured_dir) {
+) -> Result<Vec<PostgresBinaries>, BinariesError> {
+    let (mut found, mut error) = (Vec::new(), BinariesError::NotFound);
+    for dir in dirs {
         if !dir.join("postgres").is_file() || !dir.join("initdb").is_file() {
             continue;
         }
@@ -80,14 +145,26 @@ pub async fn find(
                     version,
                 });
             }
-            Some((_, version)) => unsupported = Some(version),
+            Some((_, version)) => error = BinariesError::UnsupportedVersion(version),
             None => {}
         }
     }
-    found.sort_by_key(|p| (Some(p.major) == preferred_major, p.major));
-    found.pop().ok_or_else(|| {
-        unsupported.map_or(BinariesError::NotFound, BinariesError::UnsupportedVersion)
-    })
+    found.sort_by_key(|found| std::cmp::Reverse(found.major));
+    Some(found).filter(|found| !found.is_empty()).ok_or(error)
+}
+
+/// Returns the directory of the input files of `initdb`, and of the extensions.
+pub(crate) async fn share_dir(
+    binaries: &PostgresBinaries,
+    children: &ChildRegistry,
+) -> anyhow::Result<PathBuf> {
+    let mut command = command(&binaries.dir, "initdb");
+    command.args(["--show", "-D", "/nonexistent"]);
+    let (_, shown) = run_unchecked(command, Duration::from_secs(60), children).await?;
+    let share = shown.lines().find_map(|l| l.strip_prefix("share_path="));
+    Ok(share
+        .with_context(|| format!("initdb failed: {}", shown.trim()))?
+        .into())
 }
 
 /// Finds the library directory, using `pg_config` or else a path relative to the binaries. It is
@@ -205,7 +282,7 @@ pub async fn run_unchecked(
     Ok((text(&out.stdout), text(&out.stderr)))
 }
 
-async fn run_with_timeout(
+pub(crate) async fn run_with_timeout(
     command: Command,
     timeout: Duration,
     children: &ChildRegistry,
@@ -215,10 +292,10 @@ async fn run_with_timeout(
             .spawn(command)
             .context("failed to start the command")?;
         let _guard = children.guard(&child);
-        child
-            .wait_with_output()
-            .await
-            .context("failed to wait for the command")
+        let mut group = ProcessGroupGuard(child.id());
+        let output = child.wait_with_output().await;
+        group.0 = None;
+        output.context("failed to wait for the command")
     };
     tokio::time::timeout(timeout, run)
         .await
@@ -254,6 +331,19 @@ pub async fn current_timeline(
 ) -> anyhow::Result<u32> {
     let text = run_pg_controldata(binaries, data, children).await?;
     parse_timeline(&text).context("failed to parse the output of pg_controldata")
+}
+
+/// Reads all fields of `pg_controldata`.
+pub(crate) async fn control_data(
+    binaries: &PostgresBinaries,
+    data: &Path,
+    children: &ChildRegistry,
+) -> anyhow::Result<BTreeMap<String, String>> {
+    let text = run_pg_controldata(binaries, data, children).await?;
+    let fields = text.lines().filter_map(|line| line.split_once(':'));
+    Ok(fields
+        .map(|(name, value)| (name.to_owned(), value.trim().to_owned()))
+        .collect())
 }
 
 async fn run_pg_controldata(

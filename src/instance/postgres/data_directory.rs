@@ -13,6 +13,10 @@ use domicile_shared::files;
 /// Holds the random identifier of the restore that created the data. Clones inherit the file.
 pub const RESTORE_ID_FILE: &str = "domicile-restore-id";
 
+/// Holds the system identifier from `initdb`, once a major version upgrade has assigned another.
+/// Clones and backups inherit the file.
+const ORIGIN_FILE: &str = "domicile-original-identifier";
+
 /// The state of PGDATA on the volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VolumeContent {
@@ -32,7 +36,7 @@ pub enum VolumeContent {
 pub struct DatabaseCluster {
     /// The major version from `PG_VERSION`.
     pub major: u32,
-    /// The system identifier from `pg_control`.
+    /// See [`original_identifier`].
     pub system_identifier: String,
     /// Distinguishes the restores of one backup, which all keep its system identifier.
     pub restore_id: Option<String>,
@@ -62,7 +66,7 @@ pub fn inspect(data: &Path) -> VolumeContent {
             incomplete_message(detail)
         ))
     };
-    let identifier = match system_identifier(data) {
+    let identifier = match original_identifier(data) {
         Ok(identifier) => identifier,
         Err(e) => return read_error(e),
     };
@@ -99,6 +103,20 @@ pub fn inspect(data: &Path) -> VolumeContent {
 pub fn major_version(data: &Path) -> Option<u32> {
     let text = files::read_bounded(&data.join("PG_VERSION"), 64).ok()??;
     String::from_utf8_lossy(&text).trim().parse().ok()
+}
+
+/// Reads the system identifier that the data had before any major version upgrade. It identifies the
+/// store's data to its instances, workflows and restores.
+pub fn original_identifier(data: &Path) -> io::Result<Option<String>> {
+    let original = files::read_bounded(&data.join(ORIGIN_FILE), 64)?;
+    let original = original.map(|id| String::from_utf8_lossy(&id).into_owned());
+    Ok(system_identifier(data)?.map(|current| original.unwrap_or(current)))
+}
+
+/// Records that `new` was upgraded from `old`.
+pub(crate) fn record_descent(old: &Path, new: &Path) -> io::Result<()> {
+    let original = original_identifier(old)?.ok_or(io::ErrorKind::NotFound)?;
+    files::replace_durably(&new.join(ORIGIN_FILE), original.as_bytes(), 0o600)
 }
 
 /// Reads the system identifier. In every PostgreSQL version it is the first eight bytes of

@@ -49,18 +49,37 @@ pub struct JobContext {
 
 /// Creates a new data directory with `initdb`.
 pub async fn initdb(context: &JobContext) -> anyhow::Result<()> {
-    let new_dir = context.volume_root.join("data.new");
+    let new_dir = context.volume_root.join(volume::STAGING_DIR);
+    let options = [
+        "--data-checksums".to_owned(),
+        format!("--wal-segsize={WAL_SEGMENT_MIB}"),
+    ];
+    remove_leftovers(&context.volume_root).await?;
+    run_initdb(context, &new_dir, &options).await?;
+    if !matches!(data_directory::inspect(&new_dir), VolumeContent::Cluster(_)) {
+        bail!("initdb did not create a valid data directory");
+    }
+    volume::publish_staged(&context.volume_root)
+        .context("failed to move the new data directory into place")
+}
+
+/// Creates an empty cluster in `dir`, with the best locale that the image has.
+pub(crate) async fn run_initdb(
+    context: &JobContext,
+    dir: &Path,
+    options: &[String],
+) -> anyhow::Result<()> {
     let mut result = Err(anyhow!("failed to run initdb: no locale is available"));
     let no_huge_pages = disable_huge_pages(context).await?;
     for locale in locale_candidates(context.binaries.major) {
-        remove_leftovers(&context.volume_root).await?;
+        let _ = tokio::fs::remove_dir_all(dir).await;
         let mut command = binaries::command(&context.binaries.dir, "initdb");
         command
             .arg("-D")
-            .arg(&new_dir)
-            .args(["--data-checksums", "--encoding=UTF8", "--username=postgres"])
+            .arg(dir)
+            .args(["--encoding=UTF8", "--username=postgres"])
             .args(["--auth-local=peer", "--auth-host=scram-sha-256"])
-            .arg(format!("--wal-segsize={WAL_SEGMENT_MIB}"))
+            .args(options)
             .args(&no_huge_pages)
             .args(locale.iter());
         // initdb writes only tens of megabytes, so ten minutes is enough on the slowest disk.
@@ -69,12 +88,7 @@ pub async fn initdb(context: &JobContext) -> anyhow::Result<()> {
             break;
         }
     }
-    result?;
-    if !matches!(data_directory::inspect(&new_dir), VolumeContent::Cluster(_)) {
-        bail!("initdb did not create a valid data directory");
-    }
-    volume::publish_staged(&context.volume_root)
-        .context("failed to move the new data directory into place")
+    result
 }
 
 /// Returns the arguments that make the servers of `initdb` run with [`settings::NO_HUGE_PAGES`].
@@ -86,12 +100,7 @@ async fn disable_huge_pages(context: &JobContext) -> anyhow::Result<[OsString; 2
     }
     // PostgreSQL 15 takes settings only from the sample among its input files, so mirror those.
     let mirror = context.run_dir.join("initdb");
-    let mut command = binaries::command(&context.binaries.dir, "initdb");
-    command.arg("--show").arg("-D").arg(&mirror);
-    let (_, shown) =
-        binaries::run_unchecked(command, Duration::from_secs(60), &context.children).await?;
-    let share = shown.lines().find_map(|l| l.strip_prefix("share_path="));
-    let share = Path::new(share.with_context(|| format!("initdb failed: {}", shown.trim()))?);
+    let share = &binaries::share_dir(&context.binaries, &context.children).await?;
     let write_mirror = || -> std::io::Result<()> {
         let _ = std::fs::remove_dir_all(&mirror);
         tls::create_private_dir(&mirror)?;
@@ -283,7 +292,13 @@ pub async fn remove_leftovers(root: &Path) -> anyhow::Result<()> {
         .context("failed to remove data.new from the volume")
 }
 
-async fn run_blocking<T: Send + 'static>(
+/// Flushes all files on the volume to disk.
+pub(crate) async fn sync_volume(root: &Path) -> std::io::Result<()> {
+    let root = std::fs::File::open(root)?;
+    run_blocking(move || Ok(nix::unistd::syncfs(root)?)).await
+}
+
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> std::io::Result<T> {
     tokio::task::spawn_blocking(work)
@@ -359,6 +374,11 @@ pub async fn validate_parameters(
     if !available.is_empty() {
         candidates.insert(LIBRARIES.to_owned(), available.join(", "));
     }
+    if context.binaries.major >= 19 {
+        // The default of that version. The manager assumes the earlier one where none is set.
+        let locks = candidates.entry("max_locks_per_transaction".to_owned());
+        locks.or_insert_with(|| "128".to_owned());
+    }
     let mut result = ValidatedParameters {
         missing_libraries: missing.into_iter().map(str::to_owned).collect(),
         requested,
@@ -425,7 +445,9 @@ async fn show_parameter(
     name: &str,
 ) -> Option<String> {
     let build_command = || -> std::io::Result<Command> {
-        let dir = context.run_dir.join("trial");
+        let dir = context
+            .run_dir
+            .join(format!("trial-{}", context.binaries.major));
         tls::create_private_dir(&dir)?;
         let text: String = parameters
             .iter()
@@ -450,7 +472,7 @@ async fn show_parameter(
 }
 
 /// Kills a process group when dropped, because `initdb` and `pg_basebackup` have child processes.
-struct ProcessGroupGuard(Option<u32>);
+pub(super) struct ProcessGroupGuard(pub Option<u32>);
 
 impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {

@@ -18,6 +18,8 @@ pub struct PostgresProcess {
     state: Arc<Mutex<ProcessState>>,
     /// Whether the manager may start PostgreSQL as a primary. Locked for the whole of such a start.
     may_start_primary: Arc<Mutex<bool>>,
+    /// Has a further reference while an upgrade delays that start.
+    start_delays: Arc<Arc<()>>,
     /// Why the agent abandoned a restart of the primary, until the manager has taken the error.
     restart_error: Arc<Mutex<Option<String>>>,
 }
@@ -79,6 +81,15 @@ impl PostgresProcess {
     pub(crate) fn with_primary_permit<T>(&self, start: impl FnOnce() -> T) -> Option<T> {
         let mut permission = self.permission();
         std::mem::take(&mut *permission).then(start)
+    }
+
+    /// Makes the agent wait for the primary's start until the returned guard is dropped.
+    pub(crate) fn delay_primary_start(&self) -> Arc<()> {
+        Arc::clone(&*self.start_delays)
+    }
+
+    pub(crate) fn is_primary_start_delayed(&self) -> bool {
+        Arc::strong_count(&*self.start_delays) > 1
     }
 
     pub(crate) fn record_restart_error(&self, error: String) {

@@ -30,34 +30,22 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use tokio_postgres::Client;
-use tokio_postgres::config::SslMode;
-use tokio_postgres::types::{PgLsn, ToSql};
-use tokio_postgres_rustls::MakeRustlsConnect;
-use tokio_util::task::AbortOnDropHandle;
+use tokio_postgres::types::PgLsn;
 use tracing::info;
 
 use super::binaries;
 use super::conninfo::{self, DATABASE, Upstream};
 use super::data_directory;
 use super::jobs::{self, CloneSource, JobContext};
-use super::session::query_timeout_message;
+use super::peer_session::{PeerSession, QUERY_TIMEOUT};
 use super::stat_statements;
 use super::volume::{self, RewindState};
 use super::wal;
-use crate::peers;
-use domicile_api::names::REPLICATION_ROLE;
 use domicile_failover::{Era, EraHistory, Lsn};
 use domicile_shared::lsn::{format_lsn, parse_lsn};
-use domicile_shared::postgres::pinned;
 use domicile_shared::{files, tls};
 
-const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);
-/// How much of a WAL segment is fetched per query.
-const FETCH_CHUNK_BYTES: u64 = 1 << 20;
-/// The session must not wait for synchronous standbys.
-const SESSION_OPTIONS: &str = "-c synchronous_commit=local";
 /// Appended to the instance name to form the session's `application_name`.
 const APPLICATION_NAME_SUFFIX: &str = "rewind";
 
@@ -65,6 +53,8 @@ const APPLICATION_NAME_SUFFIX: &str = "rewind";
 #[derive(Clone, Debug, PartialEq)]
 pub struct UpstreamSource {
     pub upstream: Upstream,
+    /// The primary's major version. Earlier releases do not report it.
+    pub major: Option<u32>,
     /// The eras of the primary's WAL.
     pub history: EraHistory,
     /// The last timeline that the primary has in common with the local data directory, if any.
@@ -111,7 +101,13 @@ async fn try_rewind(
         !is_timeline_ambiguous(local_timeline, &switch_points, origin),
         "pg_rewind cannot distinguish the local timeline {local_timeline} from another timeline with the same ID"
     );
-    let primary = PrimaryConnection::connect(source, certificate).await?;
+    let primary = PeerSession::connect(
+        &source.upstream,
+        &source.instance,
+        APPLICATION_NAME_SUFFIX,
+        certificate,
+    )
+    .await?;
     if context.binaries.major < 16 {
         primary.ensure_timeline_checkpointed().await?;
     }
@@ -202,54 +198,7 @@ async fn fingerprint_data_dir(data: &Path) -> anyhow::Result<u64> {
     Ok(tokio::task::spawn_blocking(move || data_directory::fingerprint(&data)).await?)
 }
 
-/// A SQL connection to the primary as the replication role.
-struct PrimaryConnection {
-    client: Client,
-    _driver: AbortOnDropHandle<()>,
-}
-
-impl PrimaryConnection {
-    async fn connect(source: &CloneSource, certificate: &tls::Certificate) -> anyhow::Result<Self> {
-        let Upstream {
-            name,
-            address,
-            port,
-        } = &source.upstream;
-        let mut config = tokio_postgres::Config::new();
-        config
-            .host(name)
-            .hostaddr(*address)
-            .port(*port)
-            .user(REPLICATION_ROLE)
-            .dbname(DATABASE)
-            .application_name(format!("{}/{APPLICATION_NAME_SUFFIX}", source.instance))
-            .options(pinned::options(SESSION_OPTIONS))
-            .ssl_mode(SslMode::Require)
-            .connect_timeout(QUERY_TIMEOUT);
-        let tls = MakeRustlsConnect::new(peers::tls_client_config(certificate)?);
-        let (client, connection) = tokio::time::timeout(QUERY_TIMEOUT, config.connect(tls))
-            .await
-            .with_context(|| {
-                format!("timed out after {QUERY_TIMEOUT:?} connecting to the primary")
-            })?
-            .context("failed to connect to the primary")?;
-        let pin_sql = pinned::after_login_sql(connection.parameter("server_version"));
-        let driver = tokio::spawn(async move {
-            // A connection failure surfaces as an error of the next query.
-            let _ = connection.await;
-        });
-        let driver = AbortOnDropHandle::new(driver);
-        if let Some(sql) = pin_sql {
-            tokio::time::timeout(QUERY_TIMEOUT, client.batch_execute(sql))
-                .await
-                .with_context(|| query_timeout_message(QUERY_TIMEOUT))??;
-        }
-        Ok(Self {
-            client,
-            _driver: driver,
-        })
-    }
-
+impl PeerSession {
     /// Runs a checkpoint if the primary's control file does not have the current timeline yet.
     async fn ensure_timeline_checkpointed(&self) -> anyhow::Result<()> {
         const TIMELINE_CHECKPOINTED_SQL: &str = "SELECT lpad(upper(to_hex(timeline_id)), 8, '0') = \
@@ -306,36 +255,16 @@ impl PrimaryConnection {
         segment_start: Lsn,
         segment_size: u64,
     ) -> anyhow::Result<()> {
-        const READ_FILE_SQL: &str = "SELECT pg_read_binary_file($1, $2, $3, true)";
         let name = wal::segment_name(timeline, segment_start, segment_size);
-        let path = format!("pg_wal/{name}");
-        let mut contents = Vec::new();
-        for offset in (0..segment_size).step_by(usize::try_from(FETCH_CHUNK_BYTES)?) {
-            let (offset, length) = (
-                i64::try_from(offset)?,
-                i64::try_from(FETCH_CHUNK_BYTES.min(segment_size))?,
-            );
-            let parameters: [&(dyn ToSql + Sync); 3] = [&path, &offset, &length];
-            let row = tokio::time::timeout(
-                QUERY_TIMEOUT,
-                self.client.query_one(READ_FILE_SQL, &parameters),
-            )
-            .await
-            .with_context(|| {
-                format!(
-                    "timed out after {QUERY_TIMEOUT:?} reading WAL segment {name} from the primary"
-                )
-            })??;
-            let bytes: Option<&[u8]> = row.try_get(0)?;
-            contents.extend_from_slice(
-                bytes.with_context(|| format!("the primary does not have WAL segment {name}"))?,
-            );
-        }
+        let path = dir.join(&name);
+        // The file may be a hard link to a preserved segment.
+        let _ = std::fs::remove_file(&path);
+        let exists = self.download(&format!("pg_wal/{name}"), &path).await?;
+        ensure!(exists, "the primary does not have WAL segment {name}");
         ensure!(
-            contents.len() as u64 == segment_size,
+            std::fs::metadata(path)?.len() == segment_size,
             "WAL segment {name} is truncated"
         );
-        files::replace_durably(&dir.join(name), &contents, 0o600)?;
         Ok(())
     }
 }
@@ -478,6 +407,7 @@ mod tests {
                         address: std::net::Ipv4Addr::LOCALHOST.into(),
                         port: 5432,
                     },
+                    major: None,
                     history: primary_eras.to_vec(),
                     shared_timeline: shared,
                 };

@@ -53,6 +53,9 @@ pub const BACKUPS_SUSPENDED_SETTING: &str = "domicile.backups_rest";
 
 /// The custom setting with the number of days within which large tables are rewritten after an erasure.
 const REWRITE_DAYS_SETTING: &str = "domicile.rewrite_days";
+/// The custom setting with the store's system identifier, by which workers recognize the database
+/// after a major version upgrade.
+const SYSTEM_IDENTIFIER_SETTING: &str = "domicile.system_identifier";
 /// The custom setting with the fingerprint of the file, which shows which version PostgreSQL has
 /// loaded.
 const FINGERPRINT_SETTING: &str = "domicile.configuration";
@@ -83,6 +86,8 @@ pub const SYNC_NAMES_OVERRIDDEN_HINT: &str = "synchronous_standby_names is overr
 pub struct ConfigurationInput<'a> {
     /// PostgreSQL's major version.
     pub major: u32,
+    /// The system identifier that the data had before any upgrade.
+    pub system_identifier: Option<&'a str>,
     /// The name of this instance.
     pub instance: &'a str,
     /// The value of `listen_addresses`. Empty to disable TCP.
@@ -210,6 +215,9 @@ pub fn render(input: &ConfigurationInput<'_>) -> String {
 
     for (name, value) in fixed_settings(input) {
         set(name, &value);
+    }
+    if let Some(identifier) = input.system_identifier {
+        set(SYSTEM_IDENTIFIER_SETTING, identifier);
     }
     if let Some(backups) = input.backups {
         set(JOURNAL_RECIPIENT_SETTING, &backups.journal_recipient);

@@ -1,6 +1,6 @@
 //! Reads WAL positions, segment names and timeline histories from the files in PGDATA.
 //!
-//! The offsets into the control file and the WAL are the same in PostgreSQL 15 to 18
+//! The offsets into the control file and the WAL are the same in PostgreSQL 15 to 19
 //! (src/include/catalog/pg_control.h, access/xlogrecord.h, access/xlog_internal.h). The end of the
 //! WAL is reported only after a clean shutdown. After a crash, it is known only once PostgreSQL has
 //! recovered.

@@ -9,7 +9,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow, bail};
 use postgres_protocol::escape::escape_identifier;
 use tracing::info;
 
@@ -18,17 +18,19 @@ use super::selection::{self, SelectedBackup};
 use super::{RestoreContext, SQL_TIMEOUT, open_lineage};
 use crate::archiving::restore_hints::read_sequences;
 use crate::postgres::binaries;
-use crate::postgres::jobs::{JobContext, run_tool};
+use crate::postgres::jobs::{JobContext, run_tool, watch_tool};
 use crate::postgres::session::{Session, redact_error};
 use crate::postgres::volume::OLD_DATA_DIR;
 use domicile_api::names::{POSTGRES_PORT, rights};
 use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::layout::WORKFLOWS_MARKER_FILE;
 use domicile_backup::mounted_secret::BackupSecret;
-use domicile_backup::source_history::IssuedValue;
+use domicile_backup::restore_request::RestoreRequest;
+use domicile_backup::source_history::{IssuedValue, JournalGap, describe_unaccepted};
 use domicile_ledger::audit_log::log_restore;
 use domicile_ledger::roles;
 use domicile_ledger::suppression::mark_incomplete;
+use domicile_shared::encryption::Keyring;
 use domicile_shared::postgres::local::Login;
 
 const LIST_LEDGERS_SQL: &str =
@@ -79,6 +81,8 @@ pub async fn mark_all_incomplete(server: &RecoveredPostgres) -> anyhow::Result<(
 
 /// The dumps of the ledgers in their latest state.
 pub struct LatestLedgers {
+    /// Has the binaries that wrote the dumps, which may be newer than the restored server.
+    tools: JobContext,
     dir: PathBuf,
     workflows: Vec<String>,
     /// The last values of the application database's sequences in that state.
@@ -87,13 +91,9 @@ pub struct LatestLedgers {
 
 impl LatestLedgers {
     /// Replaces the ledgers on the `restored` server, and returns the sequences' values.
-    pub async fn restore(
-        self,
-        tools: &JobContext,
-        restored: &RecoveredPostgres,
-    ) -> anyhow::Result<Vec<IssuedValue>> {
+    pub async fn restore(self, restored: &RecoveredPostgres) -> anyhow::Result<Vec<IssuedValue>> {
         for workflow in &self.workflows {
-            restore_ledger(tools, restored, workflow, &self.dir.join(workflow)).await?;
+            restore_ledger(&self.tools, restored, workflow, &self.dir.join(workflow)).await?;
             info!(
                 workflow,
                 "restored the workflow's ledger (its database of privacy requests) to the latest archived state"
@@ -106,31 +106,46 @@ impl LatestLedgers {
     }
 }
 
-/// Dumps the latest state of the ledgers in the folder of `context`.
+/// Selects the backup in the folder of `mounted` that has the latest state of the ledgers.
+pub async fn select_latest(
+    mounted: &BackupSecret,
+    keys: &Keyring,
+    selected: &SelectedBackup,
+    request: &RestoreRequest,
+) -> anyhow::Result<SelectedBackup> {
+    // Ignore the lineages of a later store with the same name.
+    let system_identifier = Some(selected.lineage.system_identifier.as_str());
+    let mut latest =
+        selection::select_backup(mounted, keys, RecoveryTarget::Latest, system_identifier).await?;
+    let gap = latest.superseded_at.take().map(|at| {
+        let cause = format!(
+            "has completed no base backup since it began a new backup lineage at {at:.0}, so the restore would lack the privacy \
+             requests, legal holds and opt-outs since then (if it still runs, wait for its base backup)"
+        );
+        JournalGap::new(&request.store, cause)
+    });
+    match describe_unaccepted(gap.as_slice(), &request.accept_missing_erasures) {
+        Some(message) => bail!(message),
+        None => Ok(latest),
+    }
+}
+
+/// Dumps the ledgers of the backup `latest`, with all of its WAL.
 pub async fn dump_latest(
     context: &RestoreContext<'_>,
-    selected: &SelectedBackup,
+    latest: &SelectedBackup,
     database: &str,
 ) -> anyhow::Result<LatestLedgers> {
     info!(
         "restoring a temporary copy of the database with all archived WAL, to recover the privacy requests that were submitted \
          after the recovery target"
     );
-    // Ignore the lineages of a later store with the same name.
-    let system_identifier = Some(selected.lineage.system_identifier.as_str());
-    let latest = selection::select_backup(
-        context.mounted,
-        context.keys,
-        RecoveryTarget::Latest,
-        system_identifier,
-    )
-    .await?;
     let (dir, pgdata) = (
         context.volume.root().join(OLD_DATA_DIR),
         context.volume.staging_dir(),
     );
     let (mut temporary, _) = context
-        .restore_into(&latest, RecoveryTarget::Latest, &pgdata, "ledgers")
+        .restore_into(latest, RecoveryTarget::Latest, &pgdata, "ledgers")
         .await
         .context(
             "failed to restore the temporary copy of the database, from which the latest \
@@ -159,6 +174,7 @@ pub async fn dump_latest(
         .await
         .context("failed to remove the temporary copy of the database")?;
     Ok(LatestLedgers {
+        tools: context.tools.clone(),
         dir,
         workflows,
         issued,
@@ -202,10 +218,23 @@ async fn restore_ledger(
         .await
         .map_err(|e| restore_error(redact_error(&e)))?;
     let mut command = binaries::command(&tools.binaries.dir, "pg_restore");
-    command.args(["--create", "--exit-on-error"]);
+    command.args(["--create"]);
     add_connection_args(&mut command, target, "postgres");
     command.arg(file);
-    run_tool(command, "pg_restore", tools, None, Duration::MAX).await?;
+    // From PostgreSQL 17 on, a dump sets this parameter, which an older server does not know.
+    let (mut error, mut has_finished) = (None, false);
+    let on_line = |line: &str| {
+        has_finished |= line.contains("errors ignored on restore");
+        if line.starts_with("pg_restore: error:") && !line.ends_with("\"transaction_timeout\"") {
+            error.get_or_insert_with(|| line.to_owned());
+        }
+    };
+    let succeeded = watch_tool(command, "pg_restore", tools, None, Duration::MAX, on_line).await?;
+    if error.is_some() || !(succeeded || has_finished) {
+        return Err(restore_error(anyhow!(
+            error.unwrap_or_else(|| "pg_restore failed".to_owned())
+        )));
+    }
     let connection = target.connect(&rights::database(workflow)).await?;
     log_restore(&connection.client).await.map_err(restore_error)
 }

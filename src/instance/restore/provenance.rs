@@ -23,7 +23,7 @@ use crate::postgres::volume::Volume;
 
 /// Records which restore created the data directory, and its result. The file is in PGDATA, so that
 /// every standby has it too.
-const PROVENANCE_FILE: &str = "domicile-restored.json";
+pub(crate) const PROVENANCE_FILE: &str = "domicile-restored.json";
 /// Size limit for the metadata object of a lineage (one unforked WAL history in the bucket).
 const MAX_METADATA_BYTES: usize = 64 << 10;
 

@@ -5,7 +5,6 @@
 //! that connect to other servers. It runs with `fsync` off, because an interrupted restore starts
 //! over.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -109,11 +108,11 @@ async fn run_recovery(
     let postmaster = loop {
         let target = (!ended_early).then_some(recovery_target);
         let mut conf = render_config(run_dir, &wal_server.restore_command(), timeline, target);
-        for (name, value) in settings::raised_parameters(&BTreeMap::new(), &minimums) {
-            let _ = writeln!(conf, "{name} = {value}");
-        }
         for (name, value) in &parameters {
             let _ = writeln!(conf, "{name} = {}", settings::quote(value));
+        }
+        for (name, value) in settings::raised_parameters(&parameters, &minimums) {
+            let _ = writeln!(conf, "{name} = {value}");
         }
         write_auth_config(run_dir)?;
         files::replace(

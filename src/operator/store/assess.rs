@@ -36,6 +36,7 @@ use super::remote_clusters;
 use super::removal::InstanceRemovals;
 use super::residency_violations::ResidencyViolations;
 use super::storage;
+use super::upgrade;
 use super::validate::ValidatedSpec;
 use crate::common::pods::is_pod_ready;
 use crate::common::settings::Settings;
@@ -126,6 +127,10 @@ impl AssessmentInput<'_> {
         pending.is_some_and(|pending| !matches!(pending, PendingChange::Rejected(_)))
     }
 
+    fn upgrade_condition(&self) -> Option<ConditionDraft> {
+        upgrade::condition(self.store, self.leader.name, self.primary_update_pending())
+    }
+
     /// Returns the operator's fields of each entry in `status.instances`.
     #[must_use]
     pub fn instance_statuses(&self) -> Vec<InstanceStatus> {
@@ -173,6 +178,8 @@ pub fn assess(input: &AssessmentInput<'_>) -> StatusDraft {
         input.primary_update_pending(),
     ));
     conditions.extend(super::import::condition(store));
+    conditions.extend(input.upgrade_condition());
+    conditions.extend(upgrade::version_condition(store));
     conditions.extend(pool_capacity::condition(store, input.clusters));
     conditions.extend(hardening::condition(store, leader.name));
     conditions.extend([

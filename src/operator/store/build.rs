@@ -341,7 +341,7 @@ pub fn pod(
         labels::TEMPLATE_HASH: pod_hash(store, placement, settings),
         labels::PARAMETERS_HASH: parameters_hash(store),
         labels::NODES_HASH: node_requirements.hash(&placement.region),
-        DISPOSABLE_VOLUMES_ANNOTATION: "bin",
+        DISPOSABLE_VOLUMES_ANNOTATION: store.spec.postgres.upgrade.as_ref().map_or("bin", |_| "bin,previous-postgres"),
     });
     service_accounts::label_pod(&mut metadata, store.spec.service_account.as_ref());
     json!({
@@ -450,6 +450,7 @@ fn pod_spec(
         &mut spec["containers"][0],
         &proxy_secret::name_for_store(&name),
     );
+    super::upgrade::add_previous_version(&mut spec, store);
     apply_pod_settings(&mut spec, store, settings);
     spec
 }

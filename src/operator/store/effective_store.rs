@@ -46,6 +46,7 @@ impl<'a> EffectiveStore<'a> {
         if let Some(refused) = find_refused_image(store, &workload.pods) {
             let spec = &mut effective.store.to_mut().spec;
             spec.postgres.image.clone_from(&refused.instead);
+            spec.postgres.upgrade = None;
             effective.refused_image = Some(refused);
         }
         // The requirements for new volumes must not stall a store that needs no new volume

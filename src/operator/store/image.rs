@@ -10,24 +10,29 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::primary;
 use super::recorded_status::instance_status;
+use super::{primary, upgrade};
 use domicile_api::PrivacyDataStore;
-use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus, RefusedImage};
+use domicile_api::privacy_data_store::{
+    InstanceRole, InstanceStatus, RefusedImage, SUPPORTED_MAJOR_VERSIONS, Upgrade,
+    short_image_name as short_name,
+};
 
-/// Only numbers in this range are interpreted as a major version in a tag.
-const SUPPORTED_MAJOR_VERSIONS: std::ops::RangeInclusive<u32> = 15..=18;
+/// Only numbers in this range are interpreted as a major version in a tag of the running repository.
+const PLAUSIBLE_MAJOR_VERSIONS: std::ops::RangeInclusive<u32> = 9..=30;
 
-/// Returns `Some` if the image in the spec has a different PostgreSQL major version than the data.
-/// The result names that image and the running image to use instead.
+/// Returns `Some` if no image in the spec has the PostgreSQL major version of the data, or if
+/// `spec.postgres.image` has an older or unsupported one. The result names the image to use instead.
 #[must_use]
 pub fn find_refused_image(store: &PrivacyDataStore, pods: &[Pod]) -> Option<RefusedImage> {
     let desired = store.spec.postgres.image.as_str();
     let is_desired = |image: &str| short_name(image) == short_name(desired);
     let status = store.status.as_ref()?;
+    let upgrade = store.spec.postgres.upgrade.as_ref();
     let recorded = status.refused_image.as_ref();
-    if let Some(recorded) = recorded.filter(|r| is_desired(&r.image)) {
-        return Some(recorded.clone());
+    let recorded = recorded.filter(|r| is_desired(&r.image));
+    if recorded.is_some() && upgrade.is_none() {
+        return recorded.cloned();
     }
     let refusal = |fallback: &str, version: u32| {
         Some(RefusedImage {
@@ -37,18 +42,36 @@ pub fn find_refused_image(store: &PrivacyDataStore, pods: &[Pod]) -> Option<Refu
         })
     };
     let leader = primary::current(store)?.name;
-    let serving = instance_status(store, leader).filter(|e| e.ready == Some(true))?;
-    let (major, image) = (major_version(serving)?, pod_image(pods, leader)?);
+    let Some(serving) = instance_status(store, leader).filter(|e| e.ready == Some(true)) else {
+        // A refusal outlasts a failover, but not a correction of the spec.
+        let from_image = upgrade.map(|upgrade| short_name(&upgrade.from_image));
+        return recorded
+            .filter(|r| Some(short_name(&r.instead)) != from_image)
+            .cloned();
+    };
+    let (major, image) = (major_version(serving)?, data_image(pods, serving)?);
     if is_desired(image) {
         return None;
     }
-    if let Some(tagged_major) = tag_major_version(desired).filter(|tagged_major| *tagged_major != major)
-        // Within one repository, trust the tag only if the current tag also gives the major
-        // version.
-        && (repository(short_name(image)) != repository(short_name(desired))
-            || tag_major_version(image) == Some(major))
-    {
-        return refusal(image, tagged_major);
+    let tagged_major = |other: &str| {
+        let tagged = tag_major_version(other)?;
+        // Within one repository, trust the tag only if the current tag also gives the major version.
+        match repository(short_name(image)) == repository(short_name(other)) {
+            true => tag_major_version(image) == Some(major),
+            false => SUPPORTED_MAJOR_VERSIONS.contains(&tagged),
+        }
+        .then_some(tagged)
+    };
+    let can_upgrade = |to: u32| {
+        let is_start =
+            |upgrade: &Upgrade| tagged_major(&upgrade.from_image).is_none_or(|from| from == major);
+        to > major && SUPPORTED_MAJOR_VERSIONS.contains(&to) && upgrade.is_some_and(is_start)
+    };
+    if let Some(tagged) = tagged_major(desired).filter(|to| *to != major && !can_upgrade(*to)) {
+        return refusal(image, tagged);
+    }
+    if upgrade.is_some() {
+        return None;
     }
     let failed = status.instances.iter().filter(|e| {
         e.role == Some(InstanceRole::Failed) && pod_image(pods, &e.name).is_some_and(is_desired)
@@ -68,10 +91,12 @@ fn pod_image<'a>(pods: &'a [Pod], instance: &str) -> Option<&'a str> {
     containers.find(|c| c.name == "postgres")?.image.as_deref()
 }
 
-/// Returns an image reference without the prefixes that Docker Hub implies.
-fn short_name(image: &str) -> &str {
-    let path = image.strip_prefix("docker.io/").unwrap_or(image);
-    path.strip_prefix("library/").unwrap_or(path)
+/// Returns the image whose PostgreSQL an instance runs. Until an upgrade, that is the old one.
+fn data_image<'a>(pods: &'a [Pod], instance: &InstanceStatus) -> Option<&'a str> {
+    let pod = pods.iter().find(|p| p.name_any() == instance.name)?;
+    let previous =
+        upgrade::previous_image(pod).filter(|_| instance.runs_previous_version == Some(true));
+    previous.or_else(|| pod_image(pods, &instance.name))
 }
 
 /// Returns the fully qualified name of a Docker Hub image for its short name, and the reverse.
@@ -101,7 +126,7 @@ fn repository(image: &str) -> &str {
 fn tag_major_version(image: &str) -> Option<u32> {
     let image = image.split_once('@').map_or(image, |(name, _)| name);
     let tag = image.strip_prefix(repository(image))?.strip_prefix(':')?;
-    leading_number(tag).filter(|number| SUPPORTED_MAJOR_VERSIONS.contains(number))
+    leading_number(tag).filter(|number| PLAUSIBLE_MAJOR_VERSIONS.contains(number))
 }
 
 fn leading_number(text: &str) -> Option<u32> {

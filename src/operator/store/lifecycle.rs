@@ -414,6 +414,9 @@ pub fn plan_rolling_update(
     {
         return false;
     }
+    if super::upgrade::is_in_progress(store, instances, primary) {
+        return false;
+    }
     // A pod cannot be recreated if its location is no longer permitted or its region has no usable
     // node.
     let can_be_recreated = |i: &Instance<'_>| {

@@ -39,6 +39,17 @@ pub fn build_status(
     if super::import::status(store).is_none() {
         old.conditions.retain(|c| c.type_ != conditions::IMPORTED);
     }
+    if !draft
+        .conditions
+        .iter()
+        .any(|c| c.kind == conditions::UPGRADED)
+    {
+        old.conditions.retain(|c| c.type_ != conditions::UPGRADED);
+    }
+    if super::upgrade::version_condition(store).is_none() {
+        old.conditions
+            .retain(|c| c.type_ != conditions::VERSION_TESTED);
+    }
     if store.spec.pooler.is_none() {
         old.conditions.retain(|c| c.type_ != conditions::POOLS_FIT);
     }

@@ -176,6 +176,7 @@ pub fn container(store: &PrivacyDataStore, settings: &Settings, is_restore_test:
         "resources": store.spec.resources.as_ref().map_or_else(|| json!({}), resources),
         "volumeMounts": volume_mounts(&[(REQUEST_VOLUME, paths::RESTORE), (KEYS_VOLUME, paths::BACKUP_KEYS)]),
     });
+    super::upgrade::mount_previous_version(&mut container, store);
     if let Some(value) = store.spec.postgres.parameters.get("shared_buffers") {
         set_env(&mut container, names::env::SHARED_BUFFERS, value);
     }

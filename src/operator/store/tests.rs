@@ -25,6 +25,7 @@ mod rolling_update;
 mod storage;
 mod temporary_standby;
 mod tolerated_violations;
+mod upgrade;
 mod volumes;
 mod without_node_labels;
 mod workload_identity;

@@ -1,4 +1,4 @@
-//! Benchmarks of imports, and of backups and restores at a larger size (`make bench-lifecycle`).
+//! Benchmarks of imports and upgrades, and of backups and restores at a larger size (`make bench-lifecycle`).
 
 #![allow(clippy::cast_precision_loss, reason = "the values are only displayed")]
 
@@ -49,6 +49,7 @@ async fn lifecycle() {
     if is_selected("backup") || is_selected("resent") || is_selected("pitr") {
         Box::pin(measure_backups(runs, &mut samples)).await;
     }
+    Box::pin(super::upgrade::measure(runs, &mut samples)).await;
     if is_selected("archive") {
         let minio = Minio::start(&Subnet::new(), 1).await;
         let (bucket, _) = simulate_archive(&minio, PAGE_LATENCY).await;
@@ -70,14 +71,14 @@ async fn lifecycle() {
     }
 }
 
-async fn seconds<T>(work: impl Future<Output = T>) -> f64 {
+pub(super) async fn seconds<T>(work: impl Future<Output = T>) -> f64 {
     let started_at = Instant::now();
     Box::pin(work).await;
     started_at.elapsed().as_secs_f64()
 }
 
 /// Adds tables until the database has about `mib`.
-async fn grow_to(conninfo: &str, mib: u32) {
+pub(super) async fn grow_to(conninfo: &str, mib: u32) {
     for table in 0..mib.div_ceil(TABLE_MIB) {
         let sql = format!(
             "CREATE TABLE IF NOT EXISTS t{table} AS SELECT g AS id, md5(g || 'a{table}') AS token, 'customer-' || g || '@example.org' AS email, \
@@ -99,7 +100,7 @@ async fn grow_to(conninfo: &str, mib: u32) {
 }
 
 /// Returns a store with the default parameters.
-fn new_store(instances: u32) -> Fixture {
+pub(super) fn new_store(instances: u32) -> Fixture {
     let fixture = Fixture::new(
         instances,
         if instances > 1 {
@@ -115,7 +116,7 @@ fn new_store(instances: u32) -> Fixture {
     fixture
 }
 
-async fn start_instances(fixture: &Fixture) -> [Node; 3] {
+pub(super) async fn start_instances(fixture: &Fixture) -> [Node; 3] {
     let nodes = [1, 2, 3].map(|instance| fixture.start(instance));
     fixture.wait_for_sync_standbys(&nodes[0], &[2, 3]).await;
     fixture.wait_for_ready(1).await;

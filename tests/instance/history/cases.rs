@@ -5,9 +5,10 @@ use super::events::Event::{
     AddDatabase, AddPhoneRule, AddTable, ChangeAddress, CoverTables, DisableBackups, EnableBackups,
     Failover, GuestDeletion, Hold, Import, MarkRecoveryTarget, Message, MistypedHold, OptIn,
     Release, RenameIdentifier, RenameTarget, Request, Restore, RestoreAgain, Review, SignUp,
-    TakeAddressOf,
+    TakeAddressOf, Upgrade,
 };
 use super::events::{Approval, Event, Given, Kind, Link, Subject};
+use crate::upgrade::driver::STEPS;
 
 const fn erase(subject: Subject, given: Given) -> Event {
     Request(Kind::Deletion, subject, given, Approval::NotNeeded)
@@ -39,6 +40,16 @@ cases! {
     ] => "3-sale 4 5";
     import_spares_the_new_owner_of_an_erased_address: [erase(1, Given::Address), TakeAddressOf(2, 1), Import] => "2 3";
     restore_after_an_import_brings_nobody_back: [erase(1, Given::Address), Import, MarkRecoveryTarget, erase(2, Given::Address), Restore] => "3";
+    restore_to_before_an_upgrade_keeps_later_erasures_holds_and_opt_outs: [
+        SignUp(4), MarkRecoveryTarget, erase(4, Given::Address), Upgrade, erase(1, Given::Address), Hold(2), opt_out(3, Given::Id), Restore,
+        erase(2, Given::AddressAndId), Upgrade, Failover,
+    ] => "3-sale";
+    restore_to_before_the_upgrade_of_a_restored_store_brings_nobody_back: [
+        MarkRecoveryTarget, Restore, Upgrade, erase(1, Given::Address), Hold(2), RestoreAgain, erase(2, Given::AddressAndId),
+    ] => "3";
+    upgrade_without_backups_hides_no_erasure_from_a_restore: [
+        MarkRecoveryTarget, DisableBackups, erase(1, Given::Address), Upgrade, erase(2, Given::Address), EnableBackups, Restore,
+    ] => "3";
     mistyped_id_reaches_nobody_else: [
         Request(Kind::Access, 1, Given::AddressAndIdOf(2), Approval::NotNeeded), Review, erase(1, Given::AddressAndIdOf(2)),
     ] => "2 3";
@@ -107,4 +118,39 @@ async fn thousand_erasures_during_an_import_close_without_review() {
             .unwrap(),
         1000
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make soak: submits 1,000 requests"]
+async fn thousand_erasures_after_an_upgrade_outlive_a_restore_to_before_it() {
+    let resurrected = Box::pin(super::restore_after_erasures(1000)).await;
+    assert_eq!(resurrected.unwrap(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make soak: starts a store with a gateway"]
+async fn gateway_holds_submissions_during_an_upgrade() {
+    assert_eq!(
+        Box::pin(super::submit_during_upgrade(None)).await.unwrap(),
+        0
+    );
+}
+
+async fn assert_upgrade_loses_nothing(victim: usize) {
+    for step in STEPS {
+        let submitted = Box::pin(super::submit_during_upgrade(Some((step, victim)))).await;
+        submitted.unwrap_or_else(|violation| panic!("{step:?}: {violation}"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make soak: upgrades seven stores"]
+async fn upgrade_loses_nothing_if_the_primary_is_killed_at_any_step() {
+    assert_upgrade_loses_nothing(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make soak: upgrades seven stores"]
+async fn upgrade_loses_nothing_if_a_standby_is_killed_at_any_step() {
+    assert_upgrade_loses_nothing(1).await;
 }

@@ -22,6 +22,7 @@ use crate::backup::wait_for_archive;
 use crate::fixture::{Fixture, Node, PASSWORD, PORT, domicile_binary, psql, wait_until};
 use crate::import::source::Source;
 use crate::restore::BackupFixture;
+use crate::upgrade::driver::{Instances, Kill, NEW_MAJOR};
 use crate::workflow_access::{WORKFLOW, conninfo, consumers_access, request_access, table_access};
 
 /// The number of the loopback address on which the gateway and the worker listen.
@@ -157,6 +158,38 @@ impl Store {
         .await;
         self.nodes.push((instance, self.fixture.start(instance)));
         self.fixture.wait_for_ready(instance).await;
+    }
+
+    pub fn is_upgraded(&self) -> bool {
+        let version = std::fs::read_to_string(self.fixture.path(1, "volume/data/PG_VERSION"));
+        version.unwrap().trim().parse() == Ok(NEW_MAJOR)
+    }
+
+    async fn with_instances(&mut self, work: impl AsyncFnOnce(&mut Instances<'_>)) {
+        self.nodes.sort_by_key(|(instance, _)| *instance);
+        let mut nodes = Vec::from_iter(self.nodes.drain(..).map(|(_, node)| Some(node)));
+        let mut instances = Instances {
+            fixtures: std::slice::from_mut(&mut self.fixture),
+            nodes: &mut nodes,
+        };
+        Box::pin(work(&mut instances)).await;
+        let primary = instances.primary().await;
+        self.nodes = (1..).zip(nodes.into_iter().flatten()).collect();
+        self.nodes.rotate_left(primary);
+    }
+
+    pub async fn install_new_version(&mut self) {
+        self.with_instances(async |instances| instances.install_new_version().await)
+            .await;
+    }
+
+    /// Also takes the first base backup of the new version.
+    pub async fn upgrade(&mut self, kill: Option<Kill>) {
+        self.with_instances(async |instances| instances.upgrade(kill).await)
+            .await;
+        if self.has_backups() {
+            self.enable_backups().await;
+        }
     }
 
     pub fn has_backups(&self) -> bool {

@@ -82,6 +82,8 @@ pub enum Event {
     RestoreAgain,
     /// The cutover of an online import. Until then, the application uses the source.
     Import,
+    /// Upgrades PostgreSQL in place. A restore to an earlier time returns to the old version.
+    Upgrade,
 }
 
 impl Event {
@@ -170,6 +172,9 @@ pub fn generate(seed: u64) -> (Vec<Event>, Vec<Event>) {
     }
     if seed.is_multiple_of(4) {
         history.insert(rng.random_range(6..20), Event::Import);
+    }
+    if seed % 3 == 2 {
+        history.insert(rng.random_range(16..26), Event::Upgrade);
     }
     (
         history,

@@ -2,6 +2,8 @@
 //! each event, it waits until every request has finished or has a reason to wait, and consults the
 //! oracle.
 
+pub mod upgrade;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{Cursor, Read as _};
@@ -145,17 +147,8 @@ pub async fn run(history: &[Event], spare: &[Event]) -> Result<Summary, Failure>
 /// Requests the erasure of every second account during an import, without waiting in between. Returns the number of accounts that remain.
 pub async fn erase_during_import(accounts: Subject) -> Result<usize, Violation> {
     let mut runner = Box::pin(Runner::start(1, true)).await;
-    for subjects in Vec::from_iter(1..=accounts).chunks(100) {
-        let sql = Vec::from_iter(subjects.iter().map(|s| runner.data.sign_up_sql(*s, 0)));
-        runner.store.sql("app", &sql.join(";")).await;
-    }
-    runner.read_accounts().await;
-    runner.now = 1;
-    for account in runner.accounts.clone().iter().step_by(2) {
-        runner
-            .submit(Kind::Deletion, account, Given::Address, Approval::NotNeeded)
-            .await?;
-    }
+    runner.sign_up_all(accounts).await;
+    runner.erase_every_second_account().await?;
     Box::pin(runner.apply(Event::Import)).await?;
     let mut unfinished = runner
         .oracle
@@ -398,6 +391,10 @@ impl Runner {
                 self.apply_workflow().await;
             }
             Event::Failover => self.store.fail_over().await,
+            Event::Upgrade if !self.store.is_upgraded() => {
+                self.store.install_new_version().await;
+                self.store.upgrade(None).await;
+            }
             Event::DisableBackups if self.store.has_backups() => self.store.disable_backups().await,
             Event::EnableBackups if !self.store.has_backups() => self.store.enable_backups().await,
             Event::MarkRecoveryTarget => {
@@ -447,6 +444,23 @@ impl Runner {
             let sql = self.data.billing_sql(&account, self.now);
             self.store.sql(BILLING_DATABASE, &sql).await;
         }
+    }
+
+    async fn sign_up_all(&mut self, accounts: Subject) {
+        for subjects in Vec::from_iter(1..=accounts).chunks(100) {
+            let sql = Vec::from_iter(subjects.iter().map(|s| self.data.sign_up_sql(*s, 0)));
+            self.store.sql("app", &sql.join(";")).await;
+        }
+        self.read_accounts().await;
+        self.now = 1;
+    }
+
+    async fn erase_every_second_account(&mut self) -> Result<(), Violation> {
+        for account in self.accounts.clone().iter().step_by(2) {
+            self.submit(Kind::Deletion, account, Given::Address, Approval::NotNeeded)
+                .await?;
+        }
+        Ok(())
     }
 
     async fn submit(
@@ -555,7 +569,10 @@ impl Runner {
             ..BackupFixture::restore_request(point.target)
         };
         let instances = self.store.instances();
-        let fixture = Store::new_fixture(instances);
+        let mut fixture = Store::new_fixture(instances);
+        if self.store.fixture.previous_postgres().exists() {
+            fixture.add_new_version();
+        }
         match source.run_restore(&fixture, &request).await {
             Ok(_) => {}
             // The bucket may lack erasures and requests, so the current store stays.

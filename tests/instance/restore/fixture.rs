@@ -239,6 +239,7 @@ impl BackupFixture {
             ("--restore", restore),
             ("--keys", keys),
             ("--bin", destination.bin_dir.clone()),
+            ("--previous-postgres", destination.previous_postgres()),
             ("--report", report.clone()),
         ] {
             command.arg(option).arg(path);

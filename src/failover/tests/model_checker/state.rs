@@ -170,7 +170,10 @@ impl State {
                     self.quorums.entry(id).or_default().push(quorum);
                 }
                 Effect::Promote => instance.promoting = instance.disk.configuration.clone(),
-                Effect::StopCleanly | Effect::ExtendLease { .. } | Effect::Report(_) => {}
+                Effect::StopCleanly
+                | Effect::Upgrade
+                | Effect::ExtendLease { .. }
+                | Effect::Report(_) => {}
             }
         }
     }

@@ -436,6 +436,8 @@ fn any_observed_instance() -> impl Strategy<Value = ObservedInstance> {
                 any::<bool>().prop_map(|ready| AssignedRole::Rebuild {
                     source_ready: ready
                 }),
+                Just(AssignedRole::UpgradingPrimary),
+                Just(AssignedRole::Relink),
                 Just(AssignedRole::Fenced),
                 Just(AssignedRole::Frozen("x".to_owned())),
             ],
@@ -512,6 +514,11 @@ proptest! {
             NextStep::BecomeFirstVoter => {
                 prop_assert!(primary && identifier.is_some() && !foreign);
                 prop_assert!(instance.role == AssignedRole::Unknown && store.is_some_and(|x| !x.has_configuration));
+            }
+            NextStep::Upgrade | NextStep::Relink => {
+                prop_assert!(!running && !foreign && !instance.has_leftovers);
+                prop_assert_eq!(step == NextStep::Upgrade, instance.role == AssignedRole::UpgradingPrimary);
+                prop_assert_eq!(step == NextStep::Relink, instance.role == AssignedRole::Relink);
             }
             NextStep::Serve(mode) => prop_assert_eq!(instance.server, ServerState::Running(mode)),
             NextStep::Stop(_) => prop_assert!(running),

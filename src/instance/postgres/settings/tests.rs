@@ -42,6 +42,7 @@ fn default_input<'a>(
 ) -> ConfigurationInput<'a> {
     ConfigurationInput {
         rewrite_days: None,
+        system_identifier: None,
         is_importing: false,
         stat_statements_enabled: false,
         backups: None,

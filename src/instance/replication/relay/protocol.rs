@@ -2,7 +2,7 @@
 //! proxy for replication from a distant instance) needs.
 //!
 //! See "Message Formats" and "Streaming Replication Protocol" in PostgreSQL's documentation. The
-//! formats are the same in versions 15 to 18. Frames longer than [`MAX_FRAME_SIZE`] are rejected
+//! formats are the same in versions 15 to 19. Frames longer than [`MAX_FRAME_SIZE`] are rejected
 //! before they are buffered.
 
 use std::io;

@@ -110,6 +110,11 @@ pub fn fill_from_inventory(status: &mut BackupStatus, inventory: &BackupInventor
             bytes: i64::try_from(backup.bytes).unwrap_or(i64::MAX),
         });
     status.backups = entries.collect();
+    status.major_version = inventory
+        .newest
+        .as_ref()
+        .and(inventory.major)
+        .map(u32::cast_signed);
     status.earliest = inventory.earliest.map(ceil_to_second);
     let end = inventory
         .wal_end

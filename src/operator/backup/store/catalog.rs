@@ -63,8 +63,10 @@ pub struct BackupCatalog {
     listing: Option<PartialListing>,
     /// The page of the first expired lineage at which deleting continues.
     prune_position: String,
-    /// WAL segment size in bytes, by lineage directory.
-    segment_sizes: BTreeMap<String, u64>,
+    /// The store's major version at the last full listing.
+    major: Option<u32>,
+    /// The content of `line.json`, by lineage directory.
+    lineages: BTreeMap<String, LineageMetadata>,
     /// Manifests of completed base backups, by object name.
     manifests: BTreeMap<String, BaseBackup>,
 }
@@ -155,7 +157,12 @@ impl BackupCatalog {
     ) -> Result<bool, TargetError> {
         let due = |at: Option<Instant>, after| at.is_none_or(|at| at.elapsed() >= after);
         let list_inputs = Some((params.keys.clone(), params.forget, params.keep_days));
+        let params = &InventoryParams {
+            major: params.major.or(self.major),
+            ..*params
+        };
         let mut full_list = backup_completed
+            || self.major != params.major
             || self.is_listing()
             || self.last_list_inputs != list_inputs
             || due(self.last_full_list, self.relist_interval());
@@ -174,7 +181,7 @@ impl BackupCatalog {
             ..PartialListing::default()
         });
         let advanced = listing
-            .advance(bucket, &mut self.segment_sizes, &self.manifests)
+            .advance(bucket, &mut self.lineages, &self.manifests)
             .await;
         // The object store may have rejected the position.
         self.listing.take_if(|_| {
@@ -200,7 +207,7 @@ impl BackupCatalog {
                 listing.started_at,
             ));
             self.prune_position.clear();
-            self.last_list_inputs = list_inputs;
+            (self.last_list_inputs, self.major) = (list_inputs, params.major);
             (self.last_full_list, self.last_wal_poll) =
                 (Some(Instant::now()), Some(Instant::now()));
         }
@@ -337,7 +344,7 @@ impl PartialListing {
     async fn advance(
         &mut self,
         bucket: &BackupBucket,
-        segment_sizes: &mut BTreeMap<String, u64>,
+        metadata: &mut BTreeMap<String, LineageMetadata>,
         known_manifests: &BTreeMap<String, BaseBackup>,
     ) -> Result<bool, TargetError> {
         let (started_at, counted) = (Instant::now(), self.last_name.clone());
@@ -348,10 +355,9 @@ impl PartialListing {
                     inventory::ObjectKind::Lineage(folder, name) => {
                         let lineage = match self.lineages.entry(folder.to_owned()) {
                             Entry::Occupied(entry) => entry.into_mut(),
-                            Entry::Vacant(entry) => entry.insert(LineageSummary::new(
-                                folder,
-                                segment_bytes(bucket, folder, segment_sizes).await?,
-                            )),
+                            Entry::Vacant(entry) => {
+                                entry.insert(new_summary(bucket, folder, metadata).await?)
+                            }
                         };
                         if name.starts_with("base/") && name.ends_with(BACKUP_METADATA_FILE) {
                             let manifest = match known_manifests.get(&object.name) {
@@ -385,18 +391,20 @@ impl PartialListing {
     }
 }
 
-/// Returns the WAL segment size of a lineage, or 0 if its metadata object is missing.
-async fn segment_bytes(
+/// The segment size and the major version are 0 if the lineage's metadata object is missing.
+async fn new_summary(
     bucket: &BackupBucket,
     folder: &str,
-    cache: &mut BTreeMap<String, u64>,
-) -> Result<u64, TargetError> {
+    cache: &mut BTreeMap<String, LineageMetadata>,
+) -> Result<LineageSummary, TargetError> {
     if !cache.contains_key(folder) {
-        let metadata =
-            read_json::<LineageMetadata>(bucket, &format!("{folder}{LINEAGE_FILE}")).await?;
-        cache.extend(metadata.map(|metadata| (folder.to_owned(), metadata.segment_bytes)));
+        let metadata = read_json(bucket, &format!("{folder}{LINEAGE_FILE}")).await?;
+        cache.extend(metadata.map(|metadata| (folder.to_owned(), metadata)));
     }
-    Ok(cache.get(folder).copied().unwrap_or(0))
+    let metadata = cache.get(folder);
+    let mut summary = LineageSummary::new(folder, metadata.map_or(0, |m| m.segment_bytes));
+    summary.major = metadata.map_or(0, |metadata| metadata.postgres);
+    Ok(summary)
 }
 
 /// The progress of a requested base backup.

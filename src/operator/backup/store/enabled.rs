@@ -145,6 +145,7 @@ impl EnabledBackups<'_> {
             store_created_at: archive.created_at.as_ref().map(|at| at.0),
             keep_days: i64::from(spec.keep_days),
             keys: &available_keys,
+            major: crate::store::upgrade::running_major(self.store),
             forget: plan::forgets(self.store, shared, keys.is_complete()),
         };
         let refreshed = refresh_catalog(catalog, target, &params, status, now);

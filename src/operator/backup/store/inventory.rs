@@ -3,7 +3,7 @@
 //!
 //! The directory has one subdirectory for each *lineage*: one unforked WAL history, with its base
 //! backups (uploaded in chunks) and its erasure journal (the erasures that a restore re-applies).
-//! The store writes to its current lineage. A restore, a new store with the same name or an
+//! The store writes to its current lineage. A restore, an upgrade, a new store with the same name or an
 //! accepted data loss ends that lineage and starts another. Another Kubernetes cluster may also
 //! write to the directory by mistake. A lineage that another writer still uses never expires.
 
@@ -57,6 +57,8 @@ pub struct LineageSummary {
     pub dir: String,
     /// WAL segment size in bytes.
     pub segment_bytes: u64,
+    /// The major version of PostgreSQL that wrote the lineage.
+    pub major: u32,
     /// The archived WAL.
     pub wal: WalSummary,
     /// The name of the last WAL object.
@@ -229,6 +231,8 @@ pub struct InventoryParams<'a> {
     /// The retention window for point-in-time recovery, in days.
     pub keep_days: i64,
     pub keys: &'a AvailableKeys,
+    /// The major version that the store runs, if known. Only a lineage of that version is current.
+    pub major: Option<u32>,
     /// Whether a user has asked to discard the backups that cannot be decrypted.
     pub forget: bool,
 }
@@ -240,6 +244,8 @@ pub struct BackupInventory {
     pub backups: Vec<BaseBackup>,
     /// The newest usable base backup of the current lineage.
     pub newest: Option<BaseBackup>,
+    /// The major version of the current lineage.
+    pub major: Option<u32>,
     /// The start of the current lineage's uninterrupted recovery window.
     pub earliest: Option<Timestamp>,
     /// The restorable ranges of all lineages, earliest first.
@@ -292,6 +298,7 @@ pub fn build_inventory(
         lineages.iter().partition(|lineage| is_foreign(lineage));
     let own_lineages = lineages.iter().copied().filter(|lineage| is_ours(lineage));
     let current = own_lineages.max_by_key(|lineage| layout::parse_lineage_term(&lineage.dir, None));
+    let current = current.filter(|lineage| params.major.is_none_or(|major| lineage.major == major));
     let since = days_before(now, params.keep_days);
     // Earlier lineages expire only once the current one has a base backup.
     let replaced = current.is_some_and(|lineage| !lineage.backups.is_empty());
@@ -326,6 +333,7 @@ pub fn build_inventory(
 
     let mut inventory = BackupInventory {
         oldest_backup,
+        major: current.map(|lineage| lineage.major),
         foreign_lineages: foreign.iter().map(|lineage| lineage.dir.clone()).collect(),
         is_sole_writer: foreign.is_empty()
             && !lineages.iter().any(|lineage| may_be_foreign(lineage)),

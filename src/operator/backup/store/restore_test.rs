@@ -363,7 +363,7 @@ fn build_pod(
         pvc_spec["storageClassName"] = json!(class);
     }
     if let Some(volumes) = spec["volumes"].as_array_mut() {
-        let shared = ["bin", "run", "tmp", "shm"];
+        let shared = ["bin", "run", "tmp", "shm", crate::store::upgrade::VOLUME];
         volumes.retain(|volume| shared.iter().any(|name| volume["name"] == *name));
         volumes.push(
             json!({ "name": "data", "ephemeral": { "volumeClaimTemplate": { "spec": pvc_spec } } }),

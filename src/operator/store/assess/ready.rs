@@ -23,6 +23,7 @@ use crate::store::recorded_status::instance_status;
 use crate::store::remote_clusters;
 use crate::store::shared_secret;
 use crate::store::storage;
+use crate::store::upgrade;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::privacy_data_store::{Durability, ImportPhase, InstanceRole};
 use domicile_api::{PrivacyDataStore, labels};
@@ -84,9 +85,11 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
     issues.extend(input.refused_image.map(|refused| {
         let text = format!(
             "spec.postgres.image {} contains PostgreSQL {}, but the store's data was created by a different major version, so the \
-             instances keep running {}. Revert spec.postgres.image. To change the major version, create a second store, and import \
-             the data",
-            refused.image, refused.version, refused.instead
+             instances keep running {}. Revert spec.postgres.image. {}",
+            refused.image,
+            refused.version,
+            refused.instead,
+            upgrade::advice(input.store, refused),
         );
         StoreIssue::new(Severity::InvalidSpec, reasons::INVALID, text)
     }));
@@ -157,6 +160,21 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
             format!(
                 "the import is in the phase {}: see the Imported condition",
                 status.phase.reason()
+            ),
+        )
+    }));
+    let upgrade = input
+        .upgrade_condition()
+        .filter(|c| c.status != Some(true) && upgrade::is_applying(input.store));
+    issues.extend(upgrade.map(|condition| StoreIssue {
+        needs_user_action:
+            [reasons::UPGRADE_BLOCKED, reasons::UPGRADE_FAILED].contains(&condition.reason),
+        ..StoreIssue::new(
+            Severity::Updating,
+            reasons::UPGRADING,
+            format!(
+                "the upgrade is in the phase {}: see the Upgraded condition",
+                condition.reason
             ),
         )
     }));

@@ -94,6 +94,7 @@ fn inventory_at(
         store_created_at: None,
         keep_days,
         keys,
+        major: None,
         forget: false,
     };
     build_inventory(lineages, &params, at(now))
@@ -116,6 +117,28 @@ fn classifies_objects_by_name() {
     ] {
         assert_eq!(object_kind(name), expected, "{name}");
     }
+}
+
+#[test]
+fn lineage_of_the_version_before_an_upgrade_is_not_current() {
+    let mut lineages = [lineage("u", 1, 1..=10), lineage("u", 4, 11..=15)];
+    (lineages[0].major, lineages[1].major) = (17, 18);
+    let params = InventoryParams {
+        uid: "u",
+        store_created_at: None,
+        keep_days: 7,
+        keys: &keys(),
+        major: Some(18),
+        forget: false,
+    };
+    let inventory = build_inventory(&lineages[..1], &params, at(11));
+    assert_eq!((inventory.newest, inventory.major), (None, None));
+    let inventory = build_inventory(&lineages, &params, at(18));
+    assert_eq!(inventory.major, Some(18));
+    assert!(matches!(
+        inventory.expired[&lineages[0].dir],
+        ExpiredObjects::All(_)
+    ));
 }
 
 #[test]
@@ -162,6 +185,7 @@ fn foreign_lineage_never_expires() {
         store_created_at: Some(at(18)),
         keep_days: 1,
         keys: &keys(),
+        major: None,
         forget: false,
     };
     let inventory = build_inventory(&lineages, &params, at(30));
@@ -270,6 +294,7 @@ fn matches_backup_to_key_named_in_its_manifest() {
         store_created_at: None,
         keep_days: 30,
         keys: &keys,
+        major: None,
         forget: true,
     };
     let inventory = build_inventory(&[summary.clone()], &params, at(5));

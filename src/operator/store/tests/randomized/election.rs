@@ -129,6 +129,7 @@ impl Simulation {
             | Effect::Rebuild { .. }
             | Effect::ExtendLease { .. }
             | Effect::StopCleanly
+            | Effect::Upgrade
             | Effect::Report(_) => {}
         }
     }
