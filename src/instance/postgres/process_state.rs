@@ -19,6 +19,10 @@ pub struct PostgresProcess {
     /// Whether the manager may start PostgreSQL as a primary. Locked for the whole of such a start.
     may_start_primary: Arc<Mutex<bool>>,
     /// Has a further reference while an upgrade delays that start.
+    #[expect(
+        clippy::redundant_allocation,
+        reason = "clones of this struct must not count"
+    )]
     start_delays: Arc<Arc<()>>,
     /// Why the agent abandoned a restart of the primary, until the manager has taken the error.
     restart_error: Arc<Mutex<Option<String>>>,
