@@ -13,6 +13,7 @@ mod external;
 mod gitops;
 mod import;
 mod lifecycle;
+mod major_upgrade;
 mod parameters;
 mod pooler;
 pub mod rights;

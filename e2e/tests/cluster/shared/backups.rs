@@ -21,13 +21,14 @@ use serde_json::{Value, json};
 use super::rights::wait_for_closed;
 
 /// The namespaces of these tests, each with its own object store.
-const NAMESPACES: [&str; 6] = [
+const NAMESPACES: [&str; 7] = [
     "e2e-backups",
     "e2e-restore-test",
     "e2e-backup-keys",
     "e2e-old-name",
     "e2e-moved",
     "e2e-role-target",
+    "e2e-major",
 ];
 
 /// Starts an object store with an empty bucket in us-west, and creates a BackupLocation for it.
@@ -77,20 +78,20 @@ async fn wait_for_status(
 }
 
 /// The number of data subjects in the store.
-const SUBJECT_COUNT: usize = 5;
+pub(super) const SUBJECT_COUNT: usize = 5;
 
 /// A store with backups, from which one data subject has been erased.
-struct BackupFixture {
+pub(super) struct BackupFixture {
     store: Value,
-    workflow: Value,
+    pub workflow: Value,
     /// A recovery target before the erasure.
-    recovery_target: jiff::Timestamp,
+    pub recovery_target: jiff::Timestamp,
     /// The ID of the closed erasure request.
     request_id: String,
 }
 
 /// Creates the store and its workflow, waits for the first backup, and erases data subject 1.
-async fn set_up_backed_up_store(scope: &TestNamespace) -> Result<BackupFixture> {
+pub(super) async fn set_up_backed_up_store(scope: &TestNamespace) -> Result<BackupFixture> {
     create_backup_location(scope).await?;
     let placement = [("us-west", 1)];
     let backup = json!({ "locationRef": { "name": "west" }, "tailSeconds": 1 });
@@ -134,6 +135,23 @@ async fn set_up_backed_up_store(scope: &TestNamespace) -> Result<BackupFixture> 
     })
 }
 
+/// Makes a restored store a target of the workflow.
+pub(super) async fn add_target(scope: &TestNamespace, workflow: &Value, store: &str) -> Result<()> {
+    let mut targets = workflow["spec"]["targets"].clone();
+    let mut restored_target = targets[0].clone();
+    restored_target["name"] = json!("restored");
+    restored_target["postgresql"]["storeRef"]["name"] = json!(store);
+    targets
+        .as_array_mut()
+        .context("no targets")?
+        .push(restored_target);
+    let patch = Patch::Merge(json!({ "spec": { "targets": targets } }));
+    workflows(scope)
+        .patch("consumers", &PatchParams::default(), &patch)
+        .await?;
+    Ok(())
+}
+
 /// A data subject is erased after the recovery target. The restored store has all other data
 /// subjects. It stalls until a workflow lists it as a target, so that future erasures also reach
 /// it.
@@ -160,18 +178,7 @@ async fn restore_to_before_erasure(scope: &TestNamespace) -> Result<()> {
     scope
         .wait_for_condition("again", "Stalled", "True", "NotATarget")
         .await?;
-    let mut targets = workflow["spec"]["targets"].clone();
-    let mut restored_target = targets[0].clone();
-    restored_target["name"] = json!("restored");
-    restored_target["postgresql"]["storeRef"]["name"] = json!("again");
-    targets
-        .as_array_mut()
-        .context("no targets")?
-        .push(restored_target);
-    let patch = Patch::Merge(json!({ "spec": { "targets": targets } }));
-    workflows(scope)
-        .patch("consumers", &PatchParams::default(), &patch)
-        .await?;
+    add_target(scope, &workflow, "again").await?;
     scope.wait_for_ready("again").await?;
     let restored_status =
         wait_for_status(scope, "again", |status| status["restored"].is_object()).await?;
