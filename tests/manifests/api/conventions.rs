@@ -82,7 +82,15 @@ type ConventionCheck = fn(&SchemaNode<'_>) -> Option<String>;
 
 /// Boolean fields that will never need a third value, each with the reason. A path that starts
 /// with a dot stands for every field of that name.
-const ALLOWED_BOOLEANS: [(&str, &str); 32] = [
+const ALLOWED_BOOLEANS: [(&str, &str); 34] = [
+    (
+        "PrivacyDataStore.spec.postgres.upgrade.trustFunctions",
+        "an acknowledgment: it is given or not",
+    ),
+    (
+        "PrivacyDataStore.status.instances[].runsPreviousVersion",
+        "an observation: a pod has two images, and the data needs one of them",
+    ),
     (
         "PrivacyDataStore.status.rights[].contentScan",
         "a privilege, like delete: it is needed or not",
@@ -232,7 +240,11 @@ const EXTERNAL_ENUMS: [(&str, &str); 4] = [
 
 /// Fields that may be named `phase` although the conventions prefer conditions, each with the
 /// reason.
-const ALLOWED_PHASES: [(&str, &str); 2] = [
+const ALLOWED_PHASES: [(&str, &str); 3] = [
+    (
+        ".upgrade.phase",
+        "an instance's report, from which the operator derives the Upgraded condition",
+    ),
     (
         "PrivacyDataStore.status.instances[].import.phase",
         "the primary's report, from which the operator derives the Imported condition",
