@@ -176,7 +176,11 @@ impl<I: VoterId> Node<I> {
 
     pub(super) fn on_standby_started(&mut self, end: Lsn) {
         let is_replaced = self.rebuild_running || self.relink_source.is_some();
-        if self.local == LocalState::Primary || is_replaced || self.detaching {
+        if self.local == LocalState::Primary || is_replaced {
+            return;
+        }
+        if self.detaching {
+            self.end_after_upgrade = self.upgrading.then_some(end);
             return;
         }
         self.upgrading = false;

@@ -151,6 +151,8 @@ pub struct Node<I: VoterId> {
     pub(super) rebuild_running: bool,
     /// Whether an upgrade may have changed the data directory since PostgreSQL last ran.
     pub(super) upgrading: bool,
+    /// The WAL end with which PostgreSQL has started after an upgrade, during a detach.
+    pub(super) end_after_upgrade: Option<Lsn>,
     /// The upgraded instance from which this standby is being relinked.
     pub(super) relink_source: Option<I>,
     pub(super) rng_state: u64,
@@ -219,6 +221,7 @@ impl<I: VoterId> Node<I> {
             pending_step_down_notice: None,
             rebuild_running: false,
             upgrading: false,
+            end_after_upgrade: None,
             relink_source: None,
             rng_state: seed | 1,
             max_eras: MAX_ERAS,

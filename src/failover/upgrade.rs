@@ -60,7 +60,12 @@ impl<I: VoterId> Node<I> {
     }
 
     /// Discards a WAL end that an upgrade may yet move.
-    pub(super) fn stable_wal_end(&self, end: Option<Lsn>) -> Option<Lsn> {
+    pub(super) fn stable_wal_end(&mut self, end: Option<Lsn>) -> Option<Lsn> {
+        // The detach may have read the old data directory, and no further start will follow.
+        if let Some(new_end) = self.end_after_upgrade.take() {
+            self.upgrading = false;
+            return end.map(|_| new_end);
+        }
         end.filter(|_| !self.upgrading || self.has_mutation(Mutation::PositionDuringUpgrade))
     }
 

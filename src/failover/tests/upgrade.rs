@@ -160,7 +160,9 @@ fn upgrades_lose_no_commit_under_faults() {
         let mut world = new_world(seed, None);
         world.trace = env_number("DOMICILE_SEED").map(|_| Vec::new());
         let (failure, _) = run_faults_and_recover(&mut world, 15_000);
-        println!("{}", world.trace.take().unwrap_or_default().join("\n"));
+        if let Some(trace) = world.trace.take() {
+            println!("{}", trace.join("\n"));
+        }
         assert_eq!(failure, None, "seed {seed}");
         upgraded += usize::from(world.slots.iter().all(|s| s.pg.wal.major() > 0));
     }
