@@ -44,7 +44,7 @@ const MAX_BLOCKERS: usize = 48;
 /// `pg_upgrade` may take ten times as long as in the rehearsal, and at least this long.
 const MIN_TIMEOUT: Duration = Duration::from_secs(300);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// A standby that is away for longer is re-cloned, so that erased values do not stay in the bundle.
+/// A standby that is unreachable for longer is re-cloned, so that erased values do not stay in the bundle.
 const BUNDLE_LIFETIME: Duration = Duration::from_secs(600);
 /// The unarchived WAL that can be uploaded while `pg_upgrade` runs.
 const MAX_ARCHIVE_LAG_BYTES: u64 = 32 << 20;
