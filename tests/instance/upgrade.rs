@@ -21,7 +21,8 @@ use crate::with_timeout;
 const SCHEMA_SQL: &str = "CREATE TABLE t (v bigint); CREATE TABLE customer (id text PRIMARY KEY, notes text); \
     INSERT INTO customer SELECT 'c' || g, (SELECT string_agg(md5(g || '-' || n), '') FROM generate_series(1, 100) n) \
       FROM generate_series(1, 500) g; \
-    CREATE UNLOGGED TABLE session (id int PRIMARY KEY); INSERT INTO session VALUES (1); SELECT lo_from_bytea(4711, 'scan')";
+    CREATE UNLOGGED TABLE session (id int PRIMARY KEY); INSERT INTO session VALUES (1); \
+    CREATE TABLE contact (normalized_email text UNIQUE); SELECT lo_from_bytea(4711, 'scan')";
 const CONTENT_SQL: &str =
     "SELECT md5(string_agg(id || notes, '' ORDER BY id)), lo_get(4711) FROM customer";
 
@@ -48,6 +49,8 @@ async fn assert_upgrades_in_place(store: &mut Instances<'_>) {
     let content = store.node(0).sql_in("app", CONTENT_SQL).await.unwrap();
     store.upgrade(None).await;
     assert_eq!(table_inodes(store).await, inodes);
+    let reports = format!("{:?}", store.reports());
+    assert!(!reports.contains("Reindex"), "{reports}");
     for index in 0..store.nodes.len() {
         let found = store.node(index).sql_in("app", CONTENT_SQL).await;
         assert_eq!(found.as_ref(), Ok(&content));

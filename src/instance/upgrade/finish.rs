@@ -22,7 +22,7 @@ const ADVICE_SQL: &str = "SELECT format('Extension %I has a newer version', name
       WHERE datname = current_database() AND datlocprovider <> 'c' AND current_setting('server_version_num')::int >= 180000 \
       AND indexrelid >= 16384 AND pg_get_indexdef(indexrelid) ~ 'to_tsvector|_trgm_ops' \
     UNION SELECT format('Reindex the indexes that use lower, upper or normalize in database %I', datname) FROM pg_database, pg_index \
-      WHERE datname = current_database() AND indexrelid >= 16384 AND (pg_get_indexdef(indexrelid) ~* 'normalize' \
+      WHERE datname = current_database() AND indexrelid >= 16384 AND (pg_get_indexdef(indexrelid) ~ 'NORMALIZE|normalized?\"?[(]' \
         OR pg_get_indexdef(indexrelid) ~ '(lower|upper|initcap)[(]' AND (datlocprovider = 'b' OR pg_get_indexdef(indexrelid) ~ 'pg_c_utf8'))";
 /// Domicile installs this extension itself.
 const UPDATE_OWN_EXTENSION_SQL: &str = "DO $$ BEGIN IF EXISTS (SELECT FROM pg_extension WHERE extname = 'pg_stat_statements') \

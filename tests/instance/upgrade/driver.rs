@@ -145,7 +145,7 @@ impl Instances<'_> {
         self.fixtures.iter().for_each(|f| f.set_upgrade_mode(mode));
     }
 
-    fn reports(&self) -> Vec<Option<UpgradeStatus>> {
+    pub fn reports(&self) -> Vec<Option<UpgradeStatus>> {
         let located = (0..self.nodes.len()).map(|index| self.locate(index));
         Vec::from_iter(located.map(|(fixture, n)| fixture.instance_status(n).upgrade))
     }
