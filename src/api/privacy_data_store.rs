@@ -39,8 +39,8 @@ pub use self::maintenance::{MaintenanceWindow, TableRewrites};
 pub use self::metadata::CustomMetadata;
 pub use self::pooler::Pooler;
 pub use self::status::{
-    AgreedConfiguration, DatabaseAccess, FailedBackup, InstanceElsewhere, InstanceRole,
-    InstanceStatus, LastFailover, PrivacyDataStoreStatus, RefusedImage, RightsAccess,
+    AgreedConfiguration, DatabaseAccess, FailedBackup, ImageRefusal, InstanceElsewhere,
+    InstanceRole, InstanceStatus, LastFailover, PrivacyDataStoreStatus, RefusedImage, RightsAccess,
     RightsTrouble, TableAccess, failover_reasons, feature_level,
 };
 pub use self::upgrade::{

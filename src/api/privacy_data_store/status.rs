@@ -65,8 +65,8 @@ pub struct PrivacyDataStoreStatus {
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub kept_volumes: Vec<String>,
 
-    /// Set if `spec.postgres.image` was rejected because its PostgreSQL major version differs from that of the store's data. The instances
-    /// keep running their previous image.
+    /// Set if `spec.postgres.image` was rejected because it cannot run or upgrade the store's data. The instances keep running their
+    /// previous image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(merge_strategy = MapMerge::Atomic)]
     pub refused_image: Option<RefusedImage>,
@@ -143,7 +143,7 @@ pub struct PrivacyDataStoreStatus {
     pub imported_at: Option<MicroTime>,
 }
 
-/// An image that was rejected because its PostgreSQL major version differs from that of the store's data.
+/// An image that was rejected because it cannot run or upgrade the store's data.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RefusedImage {
@@ -151,13 +151,29 @@ pub struct RefusedImage {
     #[schemars(length(max = 512))]
     pub image: String,
 
-    /// PostgreSQL major version of the rejected image.
+    /// Why the image was rejected.
+    #[serde(default)]
+    pub reason: ImageRefusal,
+
+    /// PostgreSQL major version of the rejected image, or empty if it is unknown.
     #[schemars(length(max = 8))]
     pub version: String,
 
     /// Image that the instances run instead of the rejected one.
     #[schemars(length(max = 512))]
     pub instead: String,
+}
+
+/// Reason for rejecting an image.
+#[derive(JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ImageRefusal {
+    /// The image has another major version than the data, and `spec.postgres.upgrade` does not lead to it.
+    #[default]
+    OtherMajorVersion,
+    /// The PostgreSQL of `spec.postgres.upgrade.fromImage` does not run in the image.
+    FromImageUnusable,
+    /// `spec.postgres.upgrade.fromImage` does not have an older major version than the image.
+    FromImageNotOlder,
 }
 
 /// Access that one RightsWorkflow needs in the store.
@@ -546,6 +562,11 @@ pub struct InstanceStatus {
     /// Whether `postgresVersion` is that of `spec.postgres.upgrade.fromImage`, and not of the pod's image. Reported by the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runs_previous_version: Option<bool>,
+
+    /// Whether the instance needs the PostgreSQL of `spec.postgres.upgrade.fromImage`, which does not run in the pod's image. Reported by
+    /// the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_version_unusable: Option<bool>,
 
     /// Progress of the upgrade in `spec.postgres.upgrade`. Reported by the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]

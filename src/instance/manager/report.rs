@@ -17,6 +17,7 @@ use crate::agent::AgentView;
 use crate::agent::voter_ids::instance_of;
 use crate::apiserver::store_view::{self, Endpoints, StatusPatch};
 use crate::drills;
+use crate::postgres::binaries::BinariesError;
 use crate::postgres::data_directory::VolumeContent;
 use crate::postgres::postmaster::RunMode;
 use crate::postgres::settings;
@@ -468,6 +469,13 @@ impl Manager {
             ledger_schema: Some(domicile_ledger::migrate::SCHEMA_VERSION),
             import: self.import_status(),
             runs_previous_version: self.runs_previous_version().then_some(true),
+            previous_version_unusable: matches!(
+                self.disk.binaries,
+                Some(Err(
+                    BinariesError::OtherDistribution(..) | BinariesError::PreviousUnusable
+                ))
+            )
+            .then_some(true),
             upgrade: self.upgrade_status(view.serving, state.ready.is_ok()),
             feature_level: Some(feature_level::CURRENT),
             ..InstanceStatus::default()

@@ -14,7 +14,7 @@ use super::recorded_status::instance_status;
 use super::{primary, upgrade};
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{
-    InstanceRole, InstanceStatus, RefusedImage, SUPPORTED_MAJOR_VERSIONS, Upgrade,
+    ImageRefusal, InstanceRole, InstanceStatus, RefusedImage, SUPPORTED_MAJOR_VERSIONS, Upgrade,
     short_image_name as short_name,
 };
 
@@ -33,16 +33,17 @@ pub fn find_refused_image(store: &PrivacyDataStore, pods: &[Pod]) -> Option<Refu
 pub(super) fn describe(store: &PrivacyDataStore, refused: &RefusedImage) -> String {
     let RefusedImage {
         image,
+        reason,
         version,
         instead,
     } = refused;
-    if version.is_empty() {
+    if *reason == ImageRefusal::FromImageUnusable {
         return format!(
             "the PostgreSQL of {instead} does not run in spec.postgres.image {image}, so the instances keep running {instead}. An upgrade \
              needs two images of the same release of the same Linux distribution, and the old version's system libraries in the new image"
         );
     }
-    if image == instead {
+    if *reason == ImageRefusal::FromImageNotOlder {
         return format!(
             "spec.postgres.upgrade is ignored, because its fromImage is not older than PostgreSQL {version} in spec.postgres.image. Set \
              fromImage to the store's current image, and spec.postgres.image to the new major version"
@@ -67,12 +68,13 @@ pub(super) fn describe(store: &PrivacyDataStore, refused: &RefusedImage) -> Stri
     )
 }
 
-/// Returns `Some`, without a version, once an instance has found that `fromImage` does not run in the
+/// Returns `Some` once an instance has found that `fromImage` does not run in the
 /// new image. Its pod would otherwise stay down, and it may be the only one.
 fn find_incompatible_pair(store: &PrivacyDataStore, pods: &[Pod]) -> Option<RefusedImage> {
     let (spec, status) = (&store.spec.postgres, store.status.as_ref()?);
     let refusal = RefusedImage {
         image: spec.image.clone(),
+        reason: ImageRefusal::FromImageUnusable,
         version: String::new(),
         instead: spec.upgrade.as_ref()?.from_image.clone(),
     };
@@ -82,8 +84,7 @@ fn find_incompatible_pair(store: &PrivacyDataStore, pods: &[Pod]) -> Option<Refu
         let is_current = instance.address.as_ref()? == pod.status.as_ref()?.pod_ip.as_ref()?;
         Some(
             is_current
-                && instance.postgres_version.is_none()
-                && instance.message.as_ref()?.contains("upgrade.fromImage")
+                && instance.previous_version_unusable?
                 && pod_image(pods, &instance.name)? == refusal.image
                 && upgrade::previous_image(pod)? == refusal.instead,
         )
@@ -93,7 +94,7 @@ fn find_incompatible_pair(store: &PrivacyDataStore, pods: &[Pod]) -> Option<Refu
     is_refused.then_some(refusal)
 }
 
-/// Returns `Some`, with the image itself, if the tags show that `fromImage` is not the older version.
+/// Returns `Some` if the tags show that `fromImage` is not the older version.
 fn find_reversed_pair(store: &PrivacyDataStore) -> Option<RefusedImage> {
     let spec = &store.spec.postgres;
     let [from, to] = [&spec.upgrade.as_ref()?.from_image, &spec.image].map(|image| {
@@ -102,6 +103,7 @@ fn find_reversed_pair(store: &PrivacyDataStore) -> Option<RefusedImage> {
     let to = to.filter(|to| from >= Some(*to))?;
     Some(RefusedImage {
         image: spec.image.clone(),
+        reason: ImageRefusal::FromImageNotOlder,
         version: to.to_string(),
         instead: spec.image.clone(),
     })
@@ -115,13 +117,15 @@ fn find_wrong_version(store: &PrivacyDataStore, pods: &[Pod]) -> Option<RefusedI
     let status = store.status.as_ref()?;
     let upgrade = store.spec.postgres.upgrade.as_ref();
     let recorded = status.refused_image.as_ref();
-    let recorded = recorded.filter(|r| is_desired(&r.image) && r.image != r.instead);
+    let recorded =
+        recorded.filter(|r| is_desired(&r.image) && r.reason != ImageRefusal::FromImageNotOlder);
     if recorded.is_some() && upgrade.is_none() {
         return recorded.cloned();
     }
     let refusal = |fallback: &str, version: u32| {
         Some(RefusedImage {
             image: desired.to_owned(),
+            reason: ImageRefusal::OtherMajorVersion,
             version: version.to_string(),
             instead: fallback.to_owned(),
         })

@@ -82,10 +82,14 @@ type ConventionCheck = fn(&SchemaNode<'_>) -> Option<String>;
 
 /// Boolean fields that will never need a third value, each with the reason. A path that starts
 /// with a dot stands for every field of that name.
-const ALLOWED_BOOLEANS: [(&str, &str); 34] = [
+const ALLOWED_BOOLEANS: [(&str, &str); 35] = [
     (
         "PrivacyDataStore.spec.postgres.upgrade.trustFunctions",
         "an acknowledgment: it is given or not",
+    ),
+    (
+        "PrivacyDataStore.status.instances[].previousVersionUnusable",
+        "an observation: the programs run or do not, and the message says why",
     ),
     (
         "PrivacyDataStore.status.instances[].runsPreviousVersion",

@@ -2919,6 +2919,11 @@ spec:
                         instance.
                       maxLength: 32
                       type: string
+                    previousVersionUnusable:
+                      description: >-
+                        Whether the instance needs the PostgreSQL of `spec.postgres.upgrade.fromImage`,
+                        which does not run in the pod's image. Reported by the instance.
+                      type: boolean
                     ready:
                       description: >-
                         Whether the instance is ready. A primary is ready when it accepts writes. A
@@ -3206,9 +3211,8 @@ spec:
                 type: string
               refusedImage:
                 description: >-
-                  Set if `spec.postgres.image` was rejected because its PostgreSQL major version
-                  differs from that of the store's data. The instances keep running their previous
-                  image.
+                  Set if `spec.postgres.image` was rejected because it cannot run or upgrade the
+                  store's data. The instances keep running their previous image.
                 properties:
                   image:
                     description: The rejected image from `spec.postgres.image`.
@@ -3218,8 +3222,16 @@ spec:
                     description: Image that the instances run instead of the rejected one.
                     maxLength: 512
                     type: string
+                  reason:
+                    default: OtherMajorVersion
+                    description: Why the image was rejected.
+                    enum:
+                    - OtherMajorVersion
+                    - FromImageUnusable
+                    - FromImageNotOlder
+                    type: string
                   version:
-                    description: PostgreSQL major version of the rejected image.
+                    description: PostgreSQL major version of the rejected image, or empty if it is unknown.
                     maxLength: 8
                     type: string
                 required:

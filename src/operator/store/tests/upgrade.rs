@@ -137,15 +137,17 @@ fn instance_returns_to_the_old_image_if_that_does_not_run_in_the_new_one() {
         .name
         .clone()
         .unwrap();
-    for (address, image) in [
-        ("10.0.0.1", "postgres:18-alpine"),
-        ("10.0.0.2", "postgres:17"),
+    for (address, is_unusable, image) in [
+        ("10.0.0.1", Some(true), "postgres:18-alpine"),
+        ("10.0.0.2", None, "postgres:18-alpine"),
+        ("10.0.0.2", Some(true), "postgres:17"),
     ] {
         world.update_store(|store| {
             let instances = &mut store.status.as_mut().unwrap().instances;
             let instance = instances.iter_mut().find(|i| i.name == name).unwrap();
             (instance.postgres_version, instance.address) = (None, Some(address.into()));
-            instance.message = Some("postgres.upgrade.fromImage is based on debian 13".into());
+            instance.message = Some("name one in postgres.upgrade.fromImage".into());
+            instance.previous_version_unusable = is_unusable;
         });
         let refused = find_refused_image(&world.observed.store, &world.observed.workload.pods);
         assert_eq!(
