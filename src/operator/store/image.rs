@@ -37,21 +37,27 @@ pub(super) fn describe(store: &PrivacyDataStore, refused: &RefusedImage) -> Stri
         version,
         instead,
     } = refused;
-    if *reason == ImageRefusal::FromImageUnusable {
-        return format!(
+    match reason {
+        ImageRefusal::FromImageUnusable => format!(
             "the PostgreSQL of {instead} does not run in spec.postgres.image {image}, so the instances keep running {instead}. An upgrade \
              needs two images of the same release of the same Linux distribution, and the old version's system libraries in the new image"
-        );
-    }
-    if *reason == ImageRefusal::FromImageNotOlder {
-        return format!(
+        ),
+        ImageRefusal::FromImageNotOlder => format!(
             "spec.postgres.upgrade is ignored, because its fromImage is not older than PostgreSQL {version} in spec.postgres.image. Set \
              fromImage to the store's current image, and spec.postgres.image to the new major version"
-        );
+        ),
+        ImageRefusal::OtherMajorVersion => format!(
+            "spec.postgres.image {image} contains PostgreSQL {version}, but the store's data was created by a different major version, so the \
+             instances keep running {instead}. Revert spec.postgres.image. {}",
+            version_advice(store, refused)
+        ),
     }
+}
+
+fn version_advice(store: &PrivacyDataStore, refused: &RefusedImage) -> String {
     let (first, last) = SUPPORTED_MAJOR_VERSIONS.into_inner();
     let instances = store.status.iter().flat_map(|status| &status.instances);
-    let advice = match version.parse().ok() {
+    match refused.version.parse().ok() {
         Some(major) if !SUPPORTED_MAJOR_VERSIONS.contains(&major) => {
             format!("Only PostgreSQL {first} to {last} are supported")
         }
@@ -59,13 +65,10 @@ pub(super) fn describe(store: &PrivacyDataStore, refused: &RefusedImage) -> Stri
             "To return to an older version, see docs/major-upgrades.md".to_owned()
         }
         _ => format!(
-            "To upgrade the data instead, spec.postgres.upgrade.fromImage must be the current image, {instead}"
+            "To upgrade the data instead, spec.postgres.upgrade.fromImage must be the current image, {}",
+            refused.instead
         ),
-    };
-    format!(
-        "spec.postgres.image {image} contains PostgreSQL {version}, but the store's data was created by a different major version, so the \
-         instances keep running {instead}. Revert spec.postgres.image. {advice}"
-    )
+    }
 }
 
 /// Returns `Some` once an instance has found that `fromImage` does not run in the
