@@ -218,6 +218,8 @@ async fn functions_of_the_application_run_as_the_superuser_only_if_they_are_trus
             CREATE TABLE guess (v int GENERATED ALWAYS AS (answer()) STORED); CREATE INDEX ON customer (lower(id COLLATE pg_c_utf8)); \
             CREATE INDEX ON customer USING gin (to_tsvector('simple', id))";
         store.node(0).app_sql(schema).await.unwrap();
+        let normalized = "CREATE TABLE name (v text); CREATE INDEX ON name (normalize(v))";
+        store.node(0).sql_in("postgres", normalized).await.unwrap();
         store.install_new_version().await;
         let blocked = store.wait_for_phase(UpgradePhase::Blocked).await;
         assert!(blocked.blockers.concat().starts_with("function public.answer() in database app"), "{blocked:?}");
@@ -227,7 +229,8 @@ async fn functions_of_the_application_run_as_the_superuser_only_if_they_are_trus
             (upgrade.trust_functions, upgrade.mode) = (true, UpgradeMode::Apply);
         });
         let completed = store.wait_for_phase(UpgradePhase::Completed).await;
-        assert!(completed.message.ends_with("trigram indexes in database app. Reindex the indexes that use lower, upper or normalize in database app"), "{completed:?}");
+        assert!(completed.message.ends_with("trigram indexes in database app. Reindex the indexes that use lower, upper or normalize in database app. \
+            Reindex the indexes that use lower, upper or normalize in database postgres"), "{completed:?}");
     }))
     .await;
 }
