@@ -7,7 +7,7 @@ use domicile::cli::report::postgres::DIAGNOSTICS_SQL;
 use domicile::cli::{blocked, slow};
 use domicile::erasure::{ExportWriter, Subject};
 use domicile::requests::model::Identifiers;
-use domicile::shared::target_error::TargetError;
+use domicile::shared::target_error::{FailureReason, TargetError};
 use futures::future::BoxFuture;
 use serde_json::Value;
 
@@ -111,15 +111,18 @@ async fn run_canary() {
     wait_for_worker(&fixture, &first).await;
 
     let worker = worker_connector(&fixture, &first, RULES);
-    let (identifiers, mut export) = (
-        &Identifiers::from_iter([("name", "eva")]),
-        RecordCounter::default(),
-    );
-    worker
-        .export(Subject { identifiers }, &mut export)
-        .await
-        .unwrap();
-    assert_eq!(export.0, 3);
+    let identifiers = &Identifiers::from_iter([("name", "eva")]);
+    wait_until("the export succeeds", async || {
+        let mut export = RecordCounter::default();
+        match worker.export(Subject { identifiers }, &mut export).await {
+            // The first cleanup rewrites the tables at this time. A worker retries too.
+            Err(error) if error.reason == FailureReason::Locked => return false,
+            result => result.unwrap(),
+        };
+        assert_eq!(export.0, 3);
+        true
+    })
+    .await;
     erase_as_worker(&*worker, "eva").await;
     let triggers = ["trigger", "deferred trigger", "cascaded trigger"];
     wait_for_runs(&first, "rights-consumers-worker", &triggers).await;
