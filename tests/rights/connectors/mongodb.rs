@@ -70,6 +70,8 @@ impl MongoServer {
         }
         let child = command
             .args(["--bind_ip", &self.address, "--port", &PORT.to_string()])
+            // The socket's path depends only on the port, so concurrent servers would race for it.
+            .arg("--nounixsocket")
             .args(&self.options)
             .env("HOME", self.dir.path())
             .stdin(Stdio::null())
