@@ -15,9 +15,11 @@ mod clusters;
 mod declared;
 mod hba;
 mod import;
+mod instance_status;
 mod maintenance;
 mod metadata;
 mod pooler;
+mod rights_access;
 mod status;
 mod upgrade;
 
@@ -35,13 +37,16 @@ pub use self::hba::{HbaMethod, HbaRule};
 pub use self::import::{
     Import, ImportMode, ImportPhase, ImportStage, ImportStatus, ImportVerification,
 };
+pub use self::instance_status::{
+    FailedBackup, InstanceElsewhere, InstanceRole, InstanceStatus, RightsTrouble, feature_level,
+};
 pub use self::maintenance::{MaintenanceWindow, TableRewrites};
 pub use self::metadata::CustomMetadata;
 pub use self::pooler::Pooler;
+pub use self::rights_access::{DatabaseAccess, RightsAccess, TableAccess};
 pub use self::status::{
-    AgreedConfiguration, DatabaseAccess, FailedBackup, ImageRefusal, InstanceElsewhere,
-    InstanceRole, InstanceStatus, LastFailover, PrivacyDataStoreStatus, RefusedImage, RightsAccess,
-    RightsTrouble, TableAccess, failover_reasons, feature_level,
+    AgreedConfiguration, ImageRefusal, LastFailover, PrivacyDataStoreStatus, RefusedImage,
+    failover_reasons,
 };
 pub use self::upgrade::{
     NEWEST_TESTED_MAJOR_VERSION, SUPPORTED_MAJOR_VERSIONS, Upgrade, UpgradeMode, UpgradePhase,
