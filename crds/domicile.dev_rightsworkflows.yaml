@@ -875,6 +875,33 @@ spec:
                         self.matches('^([^<>@[:cntrl:]]*<[!-;=?A-~]+@[-.A-Za-z0-9]+>|[!-;=?A-~]+@[-.A-Za-z0-9]+)$')
                     - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
                       rule: "!self.contains('\\uFFFD')"
+                  headers:
+                    description: Headers to add to each email, for the options of a relay.
+                    items:
+                      description: A header of an email.
+                      properties:
+                        name:
+                          description: >-
+                            Name of the header. It must start with `X-`, so that it cannot replace a
+                            standard header, and must not be `X-SMTPAPI`.
+                          maxLength: 64
+                          pattern: ^[Xx]-[-A-Za-z0-9]+$
+                          type: string
+                        value:
+                          description: Value of the header, in printable ASCII.
+                          maxLength: 900
+                          minLength: 1
+                          pattern: ^[ -~]+$
+                          type: string
+                      required:
+                      - name
+                      - value
+                      type: object
+                    maxItems: 16
+                    type: array
+                    x-kubernetes-list-map-keys:
+                    - name
+                    x-kubernetes-list-type: map
                   language:
                     description: >-
                       Language tag of the letter templates in `spec.desk.lettersFrom` to use, such as
@@ -883,6 +910,102 @@ spec:
                     minLength: 2
                     pattern: ^[a-z]{2,3}(-[A-Za-z0-9]+)*$
                     type: string
+                  oauth:
+                    description: >-
+                      OAuth client whose tokens authenticate to the relay (XOAUTH2), as Microsoft 365
+                      requires. The mailbox is the user in the relay's URL, or else the address in
+                      `from`. The URL must have no password, and `extensions` must be unset.
+                    properties:
+                      caFrom:
+                        description: >-
+                          Reference to the Secret that holds the PEM-encoded CA certificate for verifying
+                          the authorization server. If unset, the public root CAs are trusted.
+                        properties:
+                          secretKeyRef:
+                            description: Reference to a key of a Secret in the same namespace.
+                            properties:
+                              key:
+                                description: Key in the Secret under which the value is stored.
+                                maxLength: 253
+                                minLength: 1
+                                pattern: ^[-._a-zA-Z0-9]+$
+                                type: string
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                                type: string
+                            required:
+                            - key
+                            - name
+                            type: object
+                        required:
+                        - secretKeyRef
+                        type: object
+                      clientId:
+                        description: Client ID.
+                        maxLength: 256
+                        minLength: 1
+                        pattern: ^[ -~]+$
+                        type: string
+                      clientSecretFrom:
+                        description: Reference to the Secret that holds the client secret.
+                        properties:
+                          secretKeyRef:
+                            description: Reference to a key of a Secret in the same namespace.
+                            properties:
+                              key:
+                                description: Key in the Secret under which the value is stored.
+                                maxLength: 253
+                                minLength: 1
+                                pattern: ^[-._a-zA-Z0-9]+$
+                                type: string
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                                type: string
+                            required:
+                            - key
+                            - name
+                            type: object
+                        required:
+                        - secretKeyRef
+                        type: object
+                      extensions:
+                        description: >-
+                          SASL extensions to send with the token, each as `NAME=VALUE`. Confluent Cloud
+                          requires `logicalCluster` and `identityPoolId`.
+                        items:
+                          maxLength: 256
+                          pattern: ^[A-Za-z]+=[ -~]+$
+                          type: string
+                        maxItems: 8
+                        type: array
+                        x-kubernetes-list-type: set
+                      scope:
+                        description: >-
+                          Scopes to request, separated by spaces. If unset, the authorization server's
+                          default applies.
+                        maxLength: 1024
+                        minLength: 1
+                        pattern: ^[ -~]+$
+                        type: string
+                      tokenURL:
+                        description: HTTPS URL of the authorization server's token endpoint.
+                        maxLength: 1024
+                        pattern: ^https://[^\s/@?#]+(/[^\s#]*)?$
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                          rule: "!self.contains('\\uFFFD')"
+                    required:
+                    - clientId
+                    - clientSecretFrom
+                    - tokenURL
+                    type: object
                   region:
                     description: >-
                       Name of the Region whose workers send the mail. It needs a pool in
@@ -892,6 +1015,19 @@ spec:
                     minLength: 1
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     type: string
+                  sendgrid:
+                    description: >-
+                      Settings for mail that SendGrid delivers. If set, the gateway accepts
+                      SendGrid's reports of dropped and bounced letters.
+                    properties:
+                      verificationKey:
+                        description: "Public key of the signed Event Webhook, as SendGrid displays it: a Base64-encoded ECDSA P-256 key that starts with `MFkw`."
+                        maxLength: 124
+                        pattern: ^MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAE[A-Za-z0-9+/]{86}==$
+                        type: string
+                    required:
+                    - verificationKey
+                    type: object
                   urlFrom:
                     description: "Reference to the Secret that holds the relay's URL: `smtp://USER:PASSWORD@HOST` for STARTTLS (port 587 by default), or `smtps://` for implicit TLS (port 465). Workers never send mail without verified TLS."
                     properties:

@@ -32,6 +32,8 @@ nameReference:
   - {kind: RightsWorkflow, path: spec/desk/signIn/caFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/desk/signIn/clientSecretFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/mail/caFrom/secretKeyRef/name}
+  - {kind: RightsWorkflow, path: spec/mail/oauth/caFrom/secretKeyRef/name}
+  - {kind: RightsWorkflow, path: spec/mail/oauth/clientSecretFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/mail/urlFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/azureBlob/caFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/azureBlob/servicePrincipal/clientSecretFrom/secretKeyRef/name}

@@ -369,7 +369,7 @@ pub mod rights {
         pub const COOKIE_KEYS: &str = "/etc/domicile/rights/cookie-keys";
         /// Custom letter templates, as `LETTER.LANGUAGE`. Desks, and workers that send mail.
         pub const LETTERS: &str = "/etc/domicile/rights/letters";
-        /// Credentials of the SMTP relay: url, ca.crt. Only workers that send mail.
+        /// Credentials of the SMTP relay: url, ca.crt, client-secret, oauth-ca.crt. Only workers that send mail.
         pub const MAIL: &str = "/etc/domicile/rights/mail";
     }
 

@@ -91,7 +91,13 @@ impl ClientGrant {
             .map_err(|error| match error {
                 RequestTokenError::Request(failure) => failure,
                 RequestTokenError::ServerResponse(response) => {
-                    let cause = response.to_string();
+                    let mut cause = response.to_string();
+                    // A server may quote the request that it rejects.
+                    if let ClientProof::Secret(secret, _) = &self.proof
+                        && !secret.is_empty()
+                    {
+                        cause = cause.replace(secret, "[redacted]");
+                    }
                     // Microsoft Entra appends IDs that differ for each request, and would change the
                     // message of a condition on every attempt.
                     rejection_error(

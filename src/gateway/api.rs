@@ -28,7 +28,7 @@ mod actions;
 mod appeal;
 pub mod archive;
 mod audit_log;
-mod bounces;
+pub mod bounces;
 mod casework;
 mod exceptions;
 pub mod legal_holds;
@@ -100,6 +100,8 @@ pub struct Gateway {
     pub counts_cache: read::CountsCache,
     /// Limits the number of concurrent downloads of export ZIPs.
     pub download_permits: Arc<Semaphore>,
+    /// Limits the number of concurrent batches of SendGrid's events.
+    pub sendgrid_permits: Semaphore,
     /// Set while the workflow is being deleted. New submissions are then rejected.
     pub rejects_new_requests: bool,
     /// Set if the residency policy does not permit exports where the gateway runs.
@@ -300,6 +302,7 @@ fn api_routes() -> OpenApiRouter<SharedGateway> {
         .routes(routes!(actions::supersede))
         .routes(routes!(actions::record_response))
         .routes(routes!(bounces::report))
+        .routes(routes!(bounces::sendgrid::receive_events))
         .routes(routes!(accounts::select))
         .routes(routes!(casework::assign))
         .routes(routes!(casework::add_note))
@@ -429,11 +432,15 @@ mod tests {
         let doc = openapi_json();
         assert!(doc["openapi"].as_str().unwrap().starts_with("3.1"), "{doc}");
         let paths = doc["paths"].as_object().unwrap();
-        assert_eq!(paths.len(), 35, "{:?}", paths.keys());
+        assert_eq!(paths.len(), 36, "{:?}", paths.keys());
         for (path, methods) in paths {
             for (method, operation) in methods.as_object().unwrap() {
                 let security = operation["security"].to_string();
-                assert!(security.contains("bearer"), "{method} {path}: {security}");
+                let scheme = match path.as_str() {
+                    "/v1/bounces/sendgrid" => "sendGridSignature",
+                    _ => "bearer",
+                };
+                assert!(security.contains(scheme), "{method} {path}: {security}");
                 for status in ["401", "403", "429", "503"] {
                     assert!(
                         operation["responses"].get(status).is_some(),

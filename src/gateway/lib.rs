@@ -251,6 +251,7 @@ pub async fn run_with(
         metrics: metrics.clone(),
         counts_cache: api::read::CountsCache::default(),
         download_permits: Arc::new(Semaphore::new(api::archive::MAX_CONCURRENT_DOWNLOADS)),
+        sendgrid_permits: Semaphore::new(api::bounces::sendgrid::MAX_CONCURRENT_BATCHES),
         rejects_new_requests: args.no_new_requests,
         refuses_exports: args.no_exports,
     });

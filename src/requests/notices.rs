@@ -9,6 +9,10 @@ use uuid::Uuid;
 
 use crate::actions::Letter;
 
+/// The unique argument in which workers pass a letter's `Message-ID` to SendGrid, which returns it
+/// as a field of the letter's events.
+pub const SENDGRID_MESSAGE_ID_ARGUMENT: &str = "domicile_message_id";
+
 /// Returns the `Message-ID` of a letter, which is the same for every attempt to send it.
 #[must_use]
 pub fn format_message_id(request_id: Uuid, letter: Letter, domain: &str) -> String {

@@ -21,8 +21,9 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use crate::model::PrivacyRequestKind;
+use domicile_api::authentication::OAuthClient;
 use domicile_api::rights_desk::RequestKind;
-use domicile_api::rights_mail::MailSpec;
+use domicile_api::rights_mail::{MailHeader, MailSpec, SendGridSpec};
 use domicile_api::rights_targets::{self, RulesFile, TableErasure};
 use domicile_api::rights_workflow::{AcceptedOmission, FormerIdentifier, NobodyFound, Regime};
 use domicile_api::schema_pattern::SchemaPattern;
@@ -120,6 +121,12 @@ pub struct Mail {
     /// The language tag of the custom letter templates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub language: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oauth: Option<OAuthClient>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sendgrid: Option<SendGridSpec>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub headers: Vec<MailHeader>,
 }
 
 impl From<&MailSpec> for Mail {
@@ -129,6 +136,9 @@ impl From<&MailSpec> for Mail {
             from: spec.from.clone(),
             email_identifier: spec.email_identifier().to_owned(),
             language: spec.language.clone(),
+            oauth: spec.oauth.clone(),
+            sendgrid: spec.sendgrid.clone(),
+            headers: spec.headers.clone(),
         }
     }
 }

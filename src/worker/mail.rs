@@ -118,7 +118,7 @@ impl MailLoop {
             language: mail.language.as_deref().unwrap_or(DEFAULT_LANGUAGE),
             templates,
         };
-        let mut relay = Relay::load(&self.relay_dir, composer.from.email.domain())?;
+        let mut relay = Relay::load(&self.relay_dir, mail)?;
         for notice in notices {
             if self.stop.is_cancelled() || started_at.elapsed() > MAX_BATCH_DURATION {
                 break;

@@ -10,7 +10,7 @@ pub mod kafka;
 pub mod kafka_client;
 mod kafka_login;
 mod kafka_topics;
-mod login_fixture;
+pub mod login_fixture;
 pub mod mongodb;
 mod mongodb_arrays;
 mod mongodb_collections;

@@ -3,6 +3,8 @@
 
 mod bounce_script;
 pub mod fixture;
+mod oauth;
+mod sendgrid;
 
 use serde_json::{Value, json};
 
@@ -109,7 +111,7 @@ async fn letters_reach_only_their_recipient() {
             let message_id = format!("<{id}.{letter}@company.test>");
             let message = messages.iter().find(|m| m.contains(&message_id)).unwrap();
             assert!(message.contains(&format!("X-Rcpt-Args: <{recipient}>")), "{message}");
-            assert!(message.contains(text) && !message.contains("Bcc"), "{message}");
+            assert!(message.contains(text) && !message.contains("Bcc") && !message.contains("X-SMTPAPI"), "{message}");
         }
 
         for (token, action, status, state) in [

@@ -1,5 +1,7 @@
 //! Handles the gateway's `POST /v1/bounces`, which reports that an email was not delivered although
-//! the SMTP relay had accepted it.
+//! the SMTP relay had accepted it. [`sendgrid`] receives the same report in SendGrid's format.
+
+pub mod sendgrid;
 
 use axum::Json;
 use axum::extract::{Request as HttpRequest, State};

@@ -1,10 +1,13 @@
 //! Defines the parts of the gateway's OpenAPI document that all operations share.
 
 use utoipa::openapi::path::Operation;
-use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
+use utoipa::openapi::security::{
+    ApiKey, ApiKeyValue, Http, HttpAuthScheme, SecurityRequirement, SecurityScheme,
+};
 use utoipa::openapi::{Content, Ref, RefOr, Response};
 use utoipa::{Modify, OpenApi, ToSchema as _};
 
+use super::bounces::sendgrid::SIGNATURE_HEADER;
 use crate::problem::{MEDIA_TYPE, ProblemDocument};
 
 /// The errors that every operation can return. A handler's own description takes precedence.
@@ -41,7 +44,7 @@ const COMMON_ERRORS: [(&str, &str); 3] = [
 )]
 pub(super) struct ApiDoc;
 
-/// Adds the bearer token and mutual TLS security schemes to the OpenAPI document.
+/// Adds the security schemes to the OpenAPI document.
 struct SecuritySchemes;
 
 impl Modify for SecuritySchemes {
@@ -62,6 +65,14 @@ impl Modify for SecuritySchemes {
                 extensions: None,
             },
         );
+        let signature = ApiKeyValue::with_description(
+            SIGNATURE_HEADER,
+            "SendGrid's signature of the call, which `spec.mail.sendgrid.verificationKey` verifies.",
+        );
+        components.add_security_scheme(
+            "sendGridSignature",
+            SecurityScheme::ApiKey(ApiKey::Header(signature)),
+        );
     }
 }
 
@@ -78,7 +89,9 @@ pub(super) fn complete(mut api: utoipa::openapi::OpenApi) -> utoipa::openapi::Op
 
 fn complete_operation(operation: &mut Operation) {
     let require = |scheme| SecurityRequirement::new(scheme, Vec::<String>::new());
-    operation.security = Some(vec![require("bearer"), require("mutualTLS")]);
+    operation
+        .security
+        .get_or_insert_with(|| vec![require("bearer"), require("mutualTLS")]);
     let responses = &mut operation.responses.responses;
     for (status, description) in COMMON_ERRORS {
         responses

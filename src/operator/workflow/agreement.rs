@@ -57,10 +57,11 @@ pub fn spec_digests(spec: &RightsWorkflowSpec) -> BTreeMap<String, String> {
         digests.extend((!value.is_null()).then(|| (path, digest(&value))));
     };
     add("spec.resolve".to_owned(), json!(spec.resolve));
-    add(
-        "spec.mail".to_owned(),
-        json!(spec.mail.as_ref().map(Mail::from)),
-    );
+    let mail = spec.mail.as_ref().map(|mail| Mail {
+        oauth: None,
+        ..Mail::from(mail)
+    });
+    add("spec.mail".to_owned(), json!(mail));
     for t in &spec.targets {
         let path = |field: &str| format!("spec.targets[{}].{field}", t.name);
         add(

@@ -14,7 +14,7 @@ use crate::common::effective_policy::Problem;
 use crate::common::schema_validation::Violation;
 use domicile_api::RightsWorkflowSpec;
 use domicile_api::conditions::reasons;
-use domicile_api::rights_mail::MailSpec;
+use domicile_api::rights_mail::{MailSpec, SENDGRID_HEADER};
 use domicile_api::rights_targets::{
     Comparison, ContentScan, DataMapEntry, OptOutRule, Resolution, RetainRule, SubjectData,
     TableErasure, Target,
@@ -357,6 +357,21 @@ fn check_mail(spec: &RightsWorkflowSpec, mail: &MailSpec) -> anyhow::Result<()> 
         "region {} needs a running worker to send mail: give it a pool in spec.workers.pools with min of at least 1",
         mail.region
     );
+    ensure!(
+        mail.oauth.iter().all(|client| client.extensions.is_empty()),
+        "XOAUTH2 has no extensions: remove oauth.extensions"
+    );
+    let mut names = BTreeSet::new();
+    for name in mail.headers.iter().map(|header| &header.name) {
+        ensure!(
+            !name.eq_ignore_ascii_case(SENDGRID_HEADER),
+            "workers set the header {name} for SendGrid: remove it from headers, and set sendgrid"
+        );
+        ensure!(
+            names.insert(name.to_ascii_lowercase()),
+            "headers lists {name} twice, because header names ignore case: remove one"
+        );
+    }
     check_declared(spec, &mail.email_identifier)
 }
 

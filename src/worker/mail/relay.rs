@@ -3,30 +3,40 @@
 //! The commands are sent one by one, because only the command that fails distinguishes a bad
 //! recipient from bad settings. The text of a reply never leaves this module: it can quote the
 //! recipient.
+//!
+//! - `login`: authentication with a password or an OAuth token
+//! - `headers`: the headers that instruct the relay
+
+mod headers;
+mod login;
 
 use std::error::Error as _;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
+use domicile_api::secrets::files;
 use domicile_requests::notices::NoticeFailure;
+use domicile_requests::workflow_file;
 use domicile_shared::files::read_bounded;
 use domicile_shared::root_cas::extended_bundle;
 use lettre::Message;
+use lettre::message::Mailbox;
 use lettre::transport::smtp::Error as SmtpError;
-use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
 use lettre::transport::smtp::client::{
     AsyncSmtpConnection, Certificate, CertificateStore, TlsParameters,
 };
 use lettre::transport::smtp::commands::{Data, Mail, Rcpt};
 use lettre::transport::smtp::extension::ClientId;
 use lettre::transport::smtp::response::Response;
-use percent_encoding::percent_decode_str;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use url::Url;
 
-/// Includes the TLS handshake and authentication.
+use self::headers::RelayHeaders;
+use self::login::Login;
+
+/// Includes the request for a token, the TLS handshake and authentication.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const SEND_TIMEOUT: Duration = Duration::from_secs(40);
 const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -52,33 +62,38 @@ pub struct Relay {
     url: Url,
     tls: TlsParameters,
     client_id: ClientId,
+    login: Option<Login>,
+    headers: RelayHeaders,
     connection: Option<AsyncSmtpConnection>,
 }
 
 impl Relay {
-    /// Reads the relay's URL and CA from `dir`, without connecting.
-    pub fn load(dir: &Path, sender_domain: &str) -> anyhow::Result<Self> {
-        let read = |name: &str| read_bounded(&dir.join(name), MAX_FILE_BYTES);
-        let url = read("url").ok().flatten();
-        let url =
-            url.context("failed to read spec.mail.urlFrom; check that the Secret has this key")?;
-        let url = parse_url(&String::from_utf8_lossy(&url)).context(
+    /// Reads the Secrets that `mail` references from `dir`, without connecting.
+    pub fn load(dir: &Path, mail: &workflow_file::Mail) -> anyhow::Result<Self> {
+        let sender = mail.from.parse::<Mailbox>();
+        let sender = sender
+            .context("spec.mail.from is not an email address")?
+            .email;
+        let url = parse_url(&read_secret(dir, files::URL, "urlFrom")?).context(
             "the Secret in spec.mail.urlFrom must hold smtp://USER:PASSWORD@HOST:PORT or smtps://USER:PASSWORD@HOST:PORT, with special \
              characters percent-encoded, and without a path or query",
         )?;
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
         let mut tls = TlsParameters::builder(host.to_owned());
         let invalid_ca = "failed to load the PEM certificates in spec.mail.caFrom";
-        if let Some(pem) = read("ca.crt").context(invalid_ca)?.or_else(extended_bundle) {
+        let ca = read_bounded(&dir.join(files::CA), MAX_FILE_BYTES).context(invalid_ca)?;
+        if let Some(pem) = ca.or_else(extended_bundle) {
             let roots = Certificate::from_pem(&pem).context(invalid_ca)?;
             tls = tls
                 .certificate_store(CertificateStore::None)
                 .add_root_certificate(roots);
         }
         Ok(Self {
+            login: Login::load(dir, &url, mail.oauth.as_ref(), &sender)?,
+            headers: RelayHeaders::new(mail, host)?,
             url,
             tls: tls.build().context(invalid_ca)?,
-            client_id: ClientId::Domain(sender_domain.to_owned()),
+            client_id: ClientId::Domain(sender.domain().to_owned()),
             connection: None,
         })
     }
@@ -87,13 +102,12 @@ impl Relay {
     pub async fn send(&mut self, message: &Message) -> anyhow::Result<Result<(), SendError>> {
         let connection = match self.connection.take() {
             Some(connection) => connection,
-            None => timeout(CONNECT_TIMEOUT, Box::pin(self.connect())).await.map_err(|_| {
-                anyhow!("timed out after {CONNECT_TIMEOUT:?} connecting to the SMTP relay; check the scheme and port in spec.mail.urlFrom")
-            })??,
+            None => Box::pin(self.connect()).await?,
         };
+        let message = self.headers.add_to(message.clone());
         let result = timeout(
             SEND_TIMEOUT,
-            submit(self.connection.insert(connection), message),
+            submit(self.connection.insert(connection), &message),
         )
         .await;
         let result = result.unwrap_or_else(|_| Err(NoticeFailure::Relay.into()));
@@ -110,20 +124,26 @@ impl Relay {
     }
 
     async fn connect(&self) -> anyhow::Result<AsyncSmtpConnection> {
-        let connection = self.connect_tls().await;
-        let mut connection = connection.context(
-            "failed to open a TLS connection to the SMTP relay (check spec.mail.urlFrom and spec.mail.caFrom)",
-        )?;
-        if !self.url.username().is_empty() {
-            let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
-            let password = self.url.password().unwrap_or_default();
-            let credentials = Credentials::new(decode(self.url.username()), decode(password));
-            let reply = connection.auth(DEFAULT_MECHANISMS, &credentials).await;
-            reply.map_err(|error| redact(&error)).context(
-                "failed to authenticate to the SMTP relay (check the user and password in spec.mail.urlFrom)",
-            )?;
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
+        let mut login = None;
+        if let Some(method) = &self.login {
+            let credentials = timeout_at(deadline, method.credentials()).await.map_err(|_| {
+                anyhow!("timed out after {CONNECT_TIMEOUT:?} waiting for a token; check spec.mail.oauth.tokenURL")
+            })??;
+            login = Some((method, credentials));
         }
-        Ok(connection)
+        let connect = async {
+            let mut connection = self.connect_tls().await.context(
+                "failed to open a TLS connection to the SMTP relay (check spec.mail.urlFrom and spec.mail.caFrom)",
+            )?;
+            if let Some((method, credentials)) = &login {
+                method.authenticate(&mut connection, credentials).await?;
+            }
+            Ok(connection)
+        };
+        timeout_at(deadline, connect).await.map_err(|_| {
+            anyhow!("timed out after {CONNECT_TIMEOUT:?} connecting to the SMTP relay; check the scheme and port in spec.mail.urlFrom")
+        })?
     }
 
     async fn connect_tls(&self) -> anyhow::Result<AsyncSmtpConnection> {
@@ -145,6 +165,15 @@ impl Relay {
             .map_err(|error| redact(&error))?;
         Ok(connection)
     }
+}
+
+/// Reads the file into which the Secret in `field` of `spec.mail` is mounted.
+fn read_secret(dir: &Path, file: &str, field: &str) -> anyhow::Result<String> {
+    let bytes = read_bounded(&dir.join(file), MAX_FILE_BYTES).ok().flatten();
+    let bytes = bytes.with_context(|| {
+        format!("failed to read spec.mail.{field}; check that the Secret has this key")
+    })?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn parse_url(text: &str) -> Option<Url> {

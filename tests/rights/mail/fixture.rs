@@ -2,9 +2,10 @@
 //! region has no targets, so requests stay open until a test closes them.
 
 use domicile::api::names::rights::{Role, role};
-use domicile::requests::workflow_file::{Mail, Workflow};
+use domicile::requests::workflow_file::Workflow;
 use domicile::shared::files;
 use domicile::worker;
+use serde_json::{Value, json};
 use tokio_postgres::Client;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -64,12 +65,14 @@ impl<'a> MailFixture<'a> {
     }
 
     pub fn set_sender(&mut self, from: &str) {
-        self.workflow.mail = Some(Mail {
-            region: "mail".into(),
-            from: from.into(),
-            email_identifier: "email".into(),
-            language: None,
-        });
+        self.configure(&json!({"region": "mail", "from": from, "emailIdentifier": "email"}));
+    }
+
+    /// Applies a merge patch to the mail settings in the workflow file.
+    pub fn configure(&mut self, patch: &Value) {
+        let mut mail = json!(self.workflow.mail);
+        json_patch::merge(&mut mail, patch);
+        self.workflow.mail = serde_json::from_value(mail).unwrap();
         self.write("workflow.json", &self.workflow.to_json().unwrap());
     }
 

@@ -126,6 +126,8 @@ fn resolution_and_manual_targets_of_one_cluster_apply_in_all() {
     assert_eq!(config.remote_targets, ["accounts", "sessions"]);
 
     world.edit(&[EAST, CENTRAL], super::operations::add_operations);
+    // Credentials may differ.
+    world.edit(&[CENTRAL], |spec| spec.mail.as_mut().unwrap().oauth = None);
     for (n, cluster) in world.clusters.iter().enumerate() {
         for kind in [READY, TARGETS_READY, CLUSTERS_AGREE] {
             assert_condition(cluster, kind, reasons::AS_SPECIFIED, "");

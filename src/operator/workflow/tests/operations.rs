@@ -16,6 +16,11 @@ pub(super) fn add_operations(spec: &mut RightsWorkflowSpec) {
     let by_id = json!({"id": "id"});
     all["resolve"] = json!({"target": "accounts", "table": "login", "where": {"name": "login"}, "yields": {"id": "id"}});
     all["mail"] = json!({"region": "us-east", "from": "a@b.example", "urlFrom": {"secretKeyRef": {"name": "relay", "key": "url"}}});
+    all["mail"]["oauth"] = json!({
+        "tokenURL": "https://login.example", "clientId": "a",
+        "clientSecretFrom": {"secretKeyRef": {"name": "entra", "key": "secret"}},
+        "caFrom": {"secretKeyRef": {"name": "entra-ca", "key": "ca"}},
+    });
     let postgres = &mut all["targets"][0]["postgresql"];
     postgres["optOut"] =
         json!([{"purposes": ["sale"], "table": "consent", "where": by_id, "set": {"sell": 0}}]);
@@ -52,24 +57,27 @@ fn workers_get_only_the_privileges_that_each_rule_needs() {
 
 #[test]
 fn only_workers_of_the_mail_region_get_the_relay() {
-    let mut cluster = cluster_with_operations();
-    let children = cluster.observed.children.iter();
-    let with_secret = children.filter(|(_, object)| object.data.to_string().contains("\"relay\""));
-    assert_eq!(
-        Vec::from_iter(with_secret.map(|(key, _)| key)),
-        [&(ChildKind::Deployment, names::worker("consumers", "us-east"))]
-    );
-    let shadow = build_shadow_workflow(&cluster.observed.workflow, &json!({})).unwrap();
-    assert!(shadow["spec"]["mail"].is_null() && shadow["spec"]["resolve"].is_null());
+    for secret in ["relay", "entra", "entra-ca"] {
+        let mut cluster = cluster_with_operations();
+        let children = cluster.observed.children.iter();
+        let with_secret = children
+            .filter(|(_, object)| object.data.to_string().contains(&format!("\"{secret}\"")));
+        assert_eq!(
+            Vec::from_iter(with_secret.map(|(key, _)| key)),
+            [&(ChildKind::Deployment, names::worker("consumers", "us-east"))]
+        );
+        let shadow = build_shadow_workflow(&cluster.observed.workflow, &json!({})).unwrap();
+        assert!(shadow["spec"]["mail"].is_null() && shadow["spec"]["resolve"].is_null());
 
-    cluster
-        .observed
-        .referenced_secrets
-        .insert("relay".into(), None);
-    cluster.settle();
-    let (_, reason, message) = cluster.condition(READY);
-    assert_eq!(reason, reasons::CREDENTIALS_MISSING);
-    assert!(message.starts_with("spec.mail"), "{message}");
+        cluster
+            .observed
+            .referenced_secrets
+            .insert(secret.into(), None);
+        cluster.settle();
+        let (_, reason, message) = cluster.condition(READY);
+        assert_eq!(reason, reasons::CREDENTIALS_MISSING);
+        assert!(message.starts_with("spec.mail"), "{message}");
+    }
 }
 
 #[test]
@@ -107,6 +115,19 @@ fn reports_rules_that_cannot_work() {
             "emailIdentifier",
             json!("other"),
             "spec.identifiers",
+        ),
+        ("/mail/oauth", "extensions", json!(["a=b"]), "no extensions"),
+        (
+            "/mail",
+            "headers",
+            json!([{"name": "x-smtpapi", "value": "{}"}]),
+            "set sendgrid",
+        ),
+        (
+            "/mail",
+            "headers",
+            json!([{"name": "X-A", "value": "1"}, {"name": "x-a", "value": "2"}]),
+            "twice",
         ),
         ("/workers/pools/1", "min", json!(0), "min of at least 1"),
         (opt_out, "set", json!({"id": 1}), "both set and where"),

@@ -85,6 +85,27 @@ fn mail_has_exactly_one_sender() {
 }
 
 #[test]
+fn mail_headers_cannot_replace_or_inject_standard_headers() {
+    let mail = |name: &str, value: &str| {
+        let url = json!({"secretKeyRef": {"name": "smtp", "key": "url"}});
+        json!({"region": "us-west", "from": "a@example.com", "urlFrom": url, "headers": [{"name": name, "value": value}]})
+    };
+    assert_accepted(
+        RIGHTS_WORKFLOW,
+        "/spec/mail",
+        &mail("X-Options", r#"{"a": 1}"#),
+    );
+    for (name, value) in [
+        ("Bcc", "b@example.com"),
+        ("Message-ID", "<a@example.com>"),
+        ("X-A: 1\r\nBcc", "b@example.com"),
+        ("X-A", "1\r\nBcc: b@example.com"),
+    ] {
+        assert_rejected(RIGHTS_WORKFLOW, "/spec/mail", &mail(name, value), "headers");
+    }
+}
+
+#[test]
 fn target_requires_region_unless_it_references_store() {
     let sample = RIGHTS_WORKFLOW;
     assert_rejected(
