@@ -59,7 +59,7 @@ const LIST_TASKS_QUERY: Query = Query {
 };
 const LIST_OPEN_QUERY: Query = Query {
     sql: select_with_lsn!(
-        "desk.list_open($1, $2, coalesce($3, 'infinity'), coalesce($4, '-infinity'), $5, $6)"
+        "desk.open_page($1, $2, coalesce($3, 'infinity'), coalesce($4, '-infinity'), $5, $6, $7, $8, $9, $10)"
     ),
     types: &[
         Type::TEXT_ARRAY,
@@ -68,21 +68,17 @@ const LIST_OPEN_QUERY: Query = Query {
         Type::TIMESTAMPTZ,
         Type::UUID,
         Type::INT4,
+        Type::TEXT,
+        Type::BOOL,
+        Type::BOOL,
+        Type::BOOL,
     ],
     timeout: Duration::from_secs(3),
 };
-const LIST_ASSIGNED_QUERY: Query = Query {
-    sql: select_with_lsn!("desk.list_assigned($1, $2, $3, $4, $5, $6, $7)"),
-    types: &[
-        Type::TEXT_ARRAY,
-        Type::TEXT,
-        Type::TIMESTAMPTZ,
-        Type::TIMESTAMPTZ,
-        Type::UUID,
-        Type::INT4,
-        Type::TEXT,
-    ],
-    ..LIST_OPEN_QUERY
+const LIST_ASSIGNEES_QUERY: Query = Query {
+    sql: select_with_lsn!("desk.list_assignees($1)"),
+    types: &[Type::INT4],
+    timeout: Duration::from_secs(3),
 };
 const REQUEST_DETAILS_QUERY: Query = Query {
     sql: select_with_lsn!("desk.view($1)"),
@@ -316,8 +312,18 @@ pub struct OpenFilter {
     pub kind: Option<PrivacyRequestKind>,
     /// If set, only requests whose deadline is before this time.
     pub due_before: Option<Timestamp>,
-    /// If set, only requests with this assignee.
-    pub assignee: Option<String>,
+    pub assignee: AssigneeFilter,
+    /// Only requests that wait for a legal hold.
+    pub only_on_hold: bool,
+    pub only_appeals: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum AssigneeFilter {
+    #[default]
+    Any,
+    Unassigned,
+    User(String),
 }
 
 /// Counts of open requests and a weekly trend. A count that equals [`OVERVIEW_LIMIT`] is a lower
@@ -408,20 +414,33 @@ impl LedgerReader {
     ) -> Result<ReadResult<Vec<RequestRow>>, LedgerError> {
         let states: Vec<String> = filter.states.iter().map(variant_name).collect();
         let (at, id) = cursor_params(after, Uuid::nil());
-        let mut params = vec![
+        let user = match &filter.assignee {
+            AssigneeFilter::User(name) => Some(name.clone()),
+            AssigneeFilter::Any | AssigneeFilter::Unassigned => None,
+        };
+        let params = vec![
             boxed(states),
             boxed(filter.kind.as_ref().map(variant_name)),
             boxed(filter.due_before),
             boxed(at),
             boxed(id),
             boxed(i32::from(limit)),
+            boxed(user),
+            boxed(filter.assignee == AssigneeFilter::Unassigned),
+            boxed(filter.only_on_hold),
+            boxed(filter.only_appeals),
         ];
-        params.extend(filter.assignee.clone().map(boxed));
-        let query = match filter.assignee {
-            Some(_) => &LIST_ASSIGNED_QUERY,
-            None => &LIST_OPEN_QUERY,
-        };
-        self.query(query, params).await?.try_map(decode_json)
+        self.query(&LIST_OPEN_QUERY, params)
+            .await?
+            .try_map(decode_json)
+    }
+
+    /// Returns the first `limit` users to whom open requests are assigned, in alphabetical order.
+    pub async fn list_assignees(&self, limit: u16) -> Result<ReadResult<Vec<String>>, LedgerError> {
+        let params = vec![boxed(i32::from(limit))];
+        self.query(&LIST_ASSIGNEES_QUERY, params)
+            .await?
+            .try_map(decode_json)
     }
 
     /// Returns the details of a request, or `None` if it does not exist.

@@ -78,7 +78,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (52, "62b2b427b2c42d4d");
+    const VERSION_AND_DIGEST: (i32, &str) = (53, "ce1a81346b2c14e0");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES.iter().copied());

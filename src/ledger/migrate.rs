@@ -86,6 +86,7 @@ const MIGRATIONS: &[Migration] = &[
     (50, "content_scans", include_str!("migrations/0050_content_scans.sql")),
     (51, "reissued_ids", ""),
     (52, "complete_retirement", ""),
+    (53, "list_filters", ""),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

@@ -13,6 +13,7 @@ mod emails;
 pub mod fixture;
 mod legal_holds;
 mod letters;
+mod list_filters;
 mod opt_outs;
 mod outcomes;
 mod overview;

@@ -11,7 +11,7 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use domicile_ledger::Cursor;
-use domicile_ledger::desk::{ClosedFilter, OpenFilter, RequestRow};
+use domicile_ledger::desk::{AssigneeFilter, ClosedFilter, OpenFilter, RequestRow};
 use domicile_requests::model::{PrivacyRequestKind, RequestState};
 use domicile_requests::outcome::Disposition;
 use jiff::{SignedDuration, Timestamp};
@@ -80,38 +80,79 @@ const DEADLINE_FILTERS: [(&str, &str, i64); 5] = [
     ("month", "Overdue or due in 30 days", 30),
 ];
 
+/// The values of the `assignee` filter. The prefix keeps user names apart from the other two.
+const ASSIGNED_TO_ME: &str = "me";
+const UNASSIGNED: &str = "none";
+const ASSIGNEE_PREFIX: &str = "user/";
+/// The maximum number of users that the `assignee` filter offers.
+const MAX_ASSIGNEES: u16 = 200;
+
 /// The query string. The form sends an empty value for an unset filter.
 #[derive(Debug, Default, Deserialize)]
+#[serde(default)]
 struct ListParams {
-    #[serde(default)]
     state: String,
-    #[serde(default)]
     kind: String,
-    #[serde(default)]
     due: String,
-    /// `me` lists only the requests that are assigned to the user.
-    #[serde(default)]
     assignee: String,
-    #[serde(default)]
+    hold: String,
+    appeal: String,
     after: String,
 }
 
 impl ListParams {
     /// Returns the URL of the page after `last`, with the same filters.
     fn next_page_url(&self, path: &str, last: Cursor) -> String {
-        let mut url = format!("{path}?");
-        for (name, value) in [
+        let pairs = [
             ("state", &self.state),
             ("kind", &self.kind),
             ("due", &self.due),
             ("assignee", &self.assignee),
-        ] {
-            if !value.is_empty() {
-                url.push_str(&format!("{name}={value}&"));
-            }
-        }
-        url + "after=" + &encode_cursor(last)
+            ("hold", &self.hold),
+            ("appeal", &self.appeal),
+            ("after", &encode_cursor(last)),
+        ];
+        let query = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(pairs.iter().filter(|(_, value)| !value.is_empty()))
+            .finish();
+        format!("{path}?{query}")
     }
+}
+
+fn parse_checkbox(value: &str) -> Option<bool> {
+    ["", "on"].contains(&value).then_some(!value.is_empty())
+}
+
+fn parse_assignee(value: &str, user_name: &str) -> Option<AssigneeFilter> {
+    let name = match value {
+        "" => return Some(AssigneeFilter::Any),
+        UNASSIGNED => return Some(AssigneeFilter::Unassigned),
+        ASSIGNED_TO_ME => display_name(user_name),
+        // PostgreSQL rejects NUL in text.
+        _ => value
+            .strip_prefix(ASSIGNEE_PREFIX)
+            .filter(|name| !name.contains('\0'))?,
+    };
+    Some(AssigneeFilter::User(name.to_owned()))
+}
+
+/// Also offers a selected user who is not in `names`, so that the form shows the filter in effect.
+fn assignee_options(names: &[String], selected: &str) -> Vec<FormOption> {
+    let names = names.iter().map(String::as_str);
+    let unlisted = selected
+        .strip_prefix(ASSIGNEE_PREFIX)
+        .filter(|selected| names.clone().all(|name| name != *selected));
+    let users = names
+        .chain(unlisted)
+        .map(|name| (format!("{ASSIGNEE_PREFIX}{name}"), name));
+    [
+        (ASSIGNED_TO_ME.to_owned(), "Me"),
+        (UNASSIGNED.to_owned(), "Unassigned"),
+    ]
+    .into_iter()
+    .chain(users)
+    .map(|(value, label)| FormOption::new(&value, label, value == selected))
+    .collect()
 }
 
 fn filter_options<T: Copy + serde::Serialize>(
@@ -148,6 +189,7 @@ pub(super) struct ListRow {
     pub(super) closed: Option<ClosedAt>,
     pub(super) status: ui_text::Badge,
     pub(super) progress: String,
+    pub(super) on_legal_hold: bool,
     pub(super) assignee: Option<String>,
 }
 
@@ -172,6 +214,7 @@ impl ListRow {
             }),
             status: ui_text::status_badge(entry.state, entry.disposition()),
             progress: describe_progress(entry),
+            on_legal_hold: entry.on_legal_hold,
             assignee: entry.assignee.clone(),
         }
     }
@@ -180,9 +223,6 @@ impl ListRow {
 /// Describes how many target systems have completed the request, or why it is on hold. Empty if it
 /// is not being executed.
 fn describe_progress(entry: &RequestRow) -> String {
-    if entry.on_legal_hold {
-        return "On legal hold".to_owned();
-    }
     if entry.held {
         return "On hold: some data is not covered by the workflow's rules".to_owned();
     }
@@ -204,12 +244,15 @@ struct ListPage {
     states: Vec<FormOption>,
     kinds: Vec<FormOption>,
     deadline_filters: Vec<FormOption>,
+    assignees: Vec<FormOption>,
     rows: Vec<ListRow>,
     next_url: Option<String>,
     is_first_page: bool,
     /// Whether this is the list of closed requests.
     closed: bool,
     only_own: bool,
+    only_on_hold: bool,
+    only_appeals: bool,
 }
 
 pub(super) async fn open_page(
@@ -223,13 +266,12 @@ pub(super) async fn open_page(
         return forbidden(&desk, &user, "list");
     }
     let now = Timestamp::now();
-    let Some((params, mut filter, after)) = parse_open_filter(&uri, now) else {
+    let Some((params, filter, after)) = parse_open_filter(&uri, &user.name, now) else {
         return bad_request(path);
     };
-    filter.assignee = match &*params.assignee {
-        "" => None,
-        "me" => Some(display_name(&user.name).to_owned()),
-        _ => return bad_request(path),
+    let assignees = match desk.reader.list_assignees(MAX_ASSIGNEES).await {
+        Ok(result) => result.value,
+        Err(e) => return ledger_unavailable(&e),
     };
     let result = match desk.reader.list_open(&filter, after, PAGE_SIZE + 1).await {
         Ok(result) => result,
@@ -248,11 +290,14 @@ pub(super) async fn open_page(
         states: filter_options(&OPEN_STATES, ui_text::state_label, &params.state),
         kinds: filter_options(&REQUEST_KINDS, ui_text::kind_label, &params.kind),
         deadline_filters: deadline_filters.collect(),
+        assignees: assignee_options(&assignees, &params.assignee),
         next_url: next_cursor(&result.value).map(|last| params.next_page_url(path, last)),
         rows: list_rows(&result.value, now),
         is_first_page: params.after.is_empty(),
         closed: false,
-        only_own: filter.assignee.is_some(),
+        only_own: params.assignee == ASSIGNED_TO_ME,
+        only_on_hold: filter.only_on_hold,
+        only_appeals: filter.only_appeals,
     };
     let page = Page {
         title: "Open requests",
@@ -269,7 +314,11 @@ type PageStart = Option<Cursor>;
 
 /// Parses the query string of the open list into its raw values, the filter for the database query,
 /// and the page start. Returns `None` if it is invalid.
-fn parse_open_filter(uri: &Uri, now: Timestamp) -> Option<(ListParams, OpenFilter, PageStart)> {
+fn parse_open_filter(
+    uri: &Uri,
+    user_name: &str,
+    now: Timestamp,
+) -> Option<(ListParams, OpenFilter, PageStart)> {
     let (params, kind, after) = parse_params(uri)?;
     let states = match parse_filter_value(&params.state).ok()? {
         None => OPEN_STATES.to_vec(),
@@ -289,7 +338,9 @@ fn parse_open_filter(uri: &Uri, now: Timestamp) -> Option<(ListParams, OpenFilte
         states,
         kind,
         due_before,
-        assignee: None,
+        assignee: parse_assignee(&params.assignee, user_name)?,
+        only_on_hold: parse_checkbox(&params.hold)?,
+        only_appeals: parse_checkbox(&params.appeal)?,
     };
     // The list is ordered by deadline, so starting it at the current time skips overdue requests.
     let start = (params.due == UPCOMING_FILTER).then_some(Cursor {
@@ -329,10 +380,14 @@ pub(super) async fn closed_page(
         None if params.state.is_empty() => (None, CLOSED_STATES.as_slice()),
         None => return bad_request(path),
     };
+    let Some(only_appeals) = parse_checkbox(&params.appeal) else {
+        return bad_request(path);
+    };
     let filter = ClosedFilter {
         states,
         kind,
         disposition,
+        only_appeals,
     };
     let result = match desk.reader.list_closed(filter, before, PAGE_SIZE).await {
         Ok(result) => result,
@@ -350,6 +405,7 @@ pub(super) async fn closed_page(
         states: outcomes,
         kinds: filter_options(&REQUEST_KINDS, ui_text::kind_label, &params.kind),
         deadline_filters: Vec::new(),
+        assignees: Vec::new(),
         next_url: result
             .value
             .next
@@ -358,6 +414,8 @@ pub(super) async fn closed_page(
         is_first_page: before.is_none(),
         closed: true,
         only_own: false,
+        only_on_hold: false,
+        only_appeals,
     };
     let page = Page {
         title: "Closed requests",
@@ -391,7 +449,7 @@ mod tests {
     fn parses_filters_from_query_string() {
         let now = Timestamp::UNIX_EPOCH;
         let parse =
-            |query: &str| parse_open_filter(&format!("/open?{query}").parse().unwrap(), now);
+            |query: &str| parse_open_filter(&format!("/open?{query}").parse().unwrap(), "ada", now);
         let (_, unfiltered, after) = parse("state=&kind=&due=").unwrap();
         assert_eq!(
             (&*unfiltered.states, unfiltered.kind, after),
@@ -413,6 +471,10 @@ mod tests {
             "kind=x",
             "due=soon",
             "after=x",
+            "assignee=ada",
+            "assignee=user/%00",
+            "hold=off",
+            "appeal=1",
         ] {
             assert!(parse(invalid).is_none(), "{invalid}");
         }

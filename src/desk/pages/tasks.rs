@@ -42,6 +42,8 @@ struct TaskRow {
     kind: String,
     task: &'static str,
     summary: String,
+    on_legal_hold: bool,
+    assignee: Option<String>,
 }
 
 impl TaskRow {
@@ -65,6 +67,9 @@ impl TaskRow {
                 task => task.map_or("", ui_text::task_label),
             },
             summary: ui_text::task_summary(entry),
+            // The name of that task already reports the hold.
+            on_legal_hold: entry.on_legal_hold && entry.task != Some(TaskKind::OnHold),
+            assignee: entry.assignee.clone(),
         }
     }
 }

@@ -17,11 +17,11 @@ use domicile_requests::outcome::Disposition;
 
 /// The maximum number of requests that are searched for one page.
 const MAX_SEARCHED: i32 = 50_000;
-/// The maximum number of rows that `desk.list_closed` returns.
+/// The maximum number of rows that `desk.closed_page` returns.
 const MAX_RETURNED: usize = 1_000;
 
 const LIST_QUERY: Query = Query {
-    sql: select_with_lsn!("desk.list_closed($1, $2, coalesce($3, 'infinity'), $4, $5, $6)"),
+    sql: select_with_lsn!("desk.closed_page($1, $2, coalesce($3, 'infinity'), $4, $5, $6, $7)"),
     types: &[
         Type::TEXT_ARRAY,
         Type::TEXT,
@@ -29,6 +29,7 @@ const LIST_QUERY: Query = Query {
         Type::UUID,
         Type::INT4,
         Type::INT4,
+        Type::BOOL,
     ],
     timeout: Duration::from_secs(3),
 };
@@ -38,6 +39,7 @@ pub struct ClosedFilter<'a> {
     pub states: &'a [RequestState],
     pub kind: Option<PrivacyRequestKind>,
     pub disposition: Option<Disposition>,
+    pub only_appeals: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -67,6 +69,7 @@ impl LedgerReader {
                 boxed(id),
                 boxed(searched),
                 boxed(wanted),
+                boxed(filter.only_appeals),
             ];
             let mut result = self
                 .query(&LIST_QUERY, params)

@@ -1,5 +1,6 @@
--- Functions for clients of schema versions 5, 11, 22 and 36, which keep running against this schema and reject values
--- that they do not know. A function can be removed once `compatible_since` exceeds the versions that its comment names.
+-- Functions for clients of schema versions 5, 11, 22, 36 and 52, which keep running against this schema and reject
+-- values that they do not know. A function can be removed once `compatible_since` exceeds the versions that its comment
+-- names.
 --
 -- Submissions are parallel arrays of the fields of shared.submission: `approvals` is needs_approval, `reviews` is
 -- review_if_no_match, and `sealeds` is ciphertext. `target_regions` parallels `targets`, and `capabilities` maps a
@@ -263,10 +264,31 @@ LANGUAGE sql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS 
     SELECT gateway.look_up_keys(hashes, /* overridden_by */ NULL, fingerprint, /* known_names */ NULL)
 $$;
 
+-- For version 52, and for earlier ones as desk.open: desk.open_page without the later filters.
+CREATE OR REPLACE FUNCTION desk.list_open(
+    states text[], request_kind text, due_before timestamptz, after_time timestamptz, after_id uuid, max_rows integer) RETURNS jsonb
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT desk.open_page(states, request_kind, due_before, after_time, after_id, max_rows)
+$$;
+
+-- For version 52: desk.open_page for one assignee. A null `due_before` or cursor matches every request.
+CREATE OR REPLACE FUNCTION desk.list_assigned(
+    states text[], request_kind text, due_before timestamptz, after_time timestamptz, after_id uuid, max_rows integer, user_name text) RETURNS jsonb
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT desk.open_page(states, request_kind, coalesce(due_before, 'infinity'), coalesce(after_time, '-infinity'), after_id, max_rows, user_name)
+$$;
+
+-- For version 52: desk.closed_page without the filter for appeals.
+CREATE OR REPLACE FUNCTION desk.list_closed(
+    states text[], request_kind text, before_time timestamptz, before_id uuid, max_rows integer, max_alike integer) RETURNS jsonb
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT desk.closed_page(states, request_kind, before_time, before_id, max_rows, max_alike)
+$$;
+
 -- For desks up to version 36: returns a page of closed requests as an array of list rows.
 CREATE OR REPLACE FUNCTION desk.ended(states text[], request_kind text, before_time timestamptz, before_id uuid, max_rows integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT desk.list_closed(states, request_kind, before_time, before_id, max_rows, max_alike => max_rows) -> 'entries'
+    SELECT desk.closed_page(states, request_kind, before_time, before_id, max_rows, max_alike => max_rows) -> 'entries'
 $$;
 
 -- For version 36: records a consent to the purposes `lifted` for the hashed identifiers `lookup_keys`. Returns

@@ -112,6 +112,15 @@ BEGIN
 END
 $$;
 
+-- Returns a superset of the requests for which ledger.is_on_hold is true. Starts from the holds rather than from the
+-- parked steps, because the steps of all unapproved requests are parked too.
+CREATE OR REPLACE FUNCTION ledger.hold_candidates() RETURNS SETOF uuid
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+    SELECT unnest(ledger.matching_requests(ARRAY(SELECT unnest(h.hashes) FROM ledger.legal_hold h WHERE h.released_at IS NULL)))
+    UNION
+    SELECT s.request FROM ledger.step s WHERE s.state = 'waiting' AND s.last_failure = 'legal-hold'
+$$;
+
 -- Locks the active holds that cover a request at a target. Returns whether it locked any, in which case the caller must
 -- park the erasure step. A release then waits for the caller's commit, and finds the step. Waiting for a release that
 -- has already begun could deadlock, so that hold is skipped: the step becomes ready, and the claim decides.

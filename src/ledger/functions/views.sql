@@ -151,25 +151,51 @@ SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 $$;
 
 -- Returns a page of the open requests in `states` that are due before `due_before`, in deadline order, as an array of
--- list rows with counts of their steps. A null `request_kind` matches all kinds.
-CREATE OR REPLACE FUNCTION desk.list_open(
-    states text[], request_kind text, due_before timestamptz, after_time timestamptz, after_id uuid, max_rows integer) RETURNS jsonb
-LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+-- list rows with counts of their steps. A null `request_kind` or `user_name` (the assignee) matches every request.
+CREATE OR REPLACE FUNCTION desk.open_page(
+    states text[], request_kind text, due_before timestamptz, after_time timestamptz, after_id uuid, max_rows integer,
+    user_name text DEFAULT NULL, only_unassigned boolean DEFAULT false, only_on_hold boolean DEFAULT false, only_appeals boolean DEFAULT false)
+RETURNS jsonb
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
     SELECT coalesce(jsonb_agg(ledger.format_open_row(r) || step_counts.steps ORDER BY r.deadline, r.id), '[]')
     FROM (
-        SELECT per_state.id FROM unnest(states) AS listed (state) CROSS JOIN LATERAL (
-            -- Only one branch runs. The second one's redundant conditions select the partial index of the rarer kinds.
-            (SELECT candidate.id, candidate.deadline FROM ledger.request candidate
-             WHERE coalesce(request_kind, 'deletion') = 'deletion' AND candidate.state = listed.state AND candidate.kind = coalesce(request_kind, candidate.kind)
+        -- Only one branch runs: the one that starts from the most selective filter.
+        (SELECT per_state.id FROM unnest(states) AS listed (state) CROSS JOIN LATERAL (
+             (SELECT candidate.id, candidate.deadline FROM ledger.request candidate
+              WHERE coalesce(request_kind, 'deletion') = 'deletion' AND candidate.state = listed.state AND candidate.kind = coalesce(request_kind, candidate.kind)
+                  AND (candidate.deadline, candidate.id) > (after_time, after_id) AND candidate.deadline < due_before
+                  AND (NOT only_unassigned OR candidate.assignee IS NULL)
+              ORDER BY candidate.deadline, candidate.id LIMIT max_rows)
+             UNION ALL
+             -- The redundant conditions select the partial index of the rarer kinds.
+             (SELECT candidate.id, candidate.deadline FROM ledger.request candidate
+              WHERE request_kind <> 'deletion' AND candidate.kind <> 'deletion' AND candidate.kind = request_kind AND candidate.state = listed.state
+                  AND candidate.deadline >= after_time AND (candidate.deadline, candidate.id) > (after_time, after_id) AND candidate.deadline < due_before
+                  AND (NOT only_unassigned OR candidate.assignee IS NULL)
+              ORDER BY candidate.deadline, candidate.id LIMIT max_rows)) per_state
+         WHERE user_name IS NULL AND NOT (only_on_hold OR only_appeals)
+         ORDER BY per_state.deadline, per_state.id LIMIT max_rows)
+        UNION ALL
+        (SELECT candidate.id FROM ledger.request candidate
+         WHERE user_name IS NOT NULL AND NOT (only_on_hold OR only_appeals) AND candidate.assignee = user_name
+             AND (candidate.deadline, candidate.id) > (after_time, after_id) AND candidate.deadline < due_before
+             AND (candidate.state = ANY (states) AND candidate.kind = request_kind) IS NOT FALSE
+         ORDER BY candidate.deadline, candidate.id LIMIT max_rows)
+        UNION ALL
+        -- Sorts first, so that the costly check for a hold stops when the page is full.
+        (SELECT sorted.id FROM (
+             SELECT candidate.id, candidate.deadline
+             FROM (SELECT a.request FROM ledger.appeal a WHERE only_appeals
+                   UNION ALL
+                   SELECT * FROM ledger.hold_candidates() WHERE only_on_hold AND NOT only_appeals) listed (id)
+             CROSS JOIN LATERAL (SELECT r.id, r.deadline, r.state, r.kind, r.assignee FROM ledger.request r WHERE r.id = listed.id OFFSET 0) candidate
+             WHERE candidate.state = ANY (states) AND candidate.kind = coalesce(request_kind, candidate.kind)
                  AND (candidate.deadline, candidate.id) > (after_time, after_id) AND candidate.deadline < due_before
-             ORDER BY candidate.deadline, candidate.id LIMIT max_rows)
-            UNION ALL
-            (SELECT candidate.id, candidate.deadline FROM ledger.request candidate
-             WHERE request_kind <> 'deletion' AND candidate.kind <> 'deletion' AND candidate.kind = request_kind AND candidate.state = listed.state
-                 AND candidate.deadline >= after_time AND (candidate.deadline, candidate.id) > (after_time, after_id) AND candidate.deadline < due_before
-             ORDER BY candidate.deadline, candidate.id LIMIT max_rows)) per_state
-        ORDER BY per_state.deadline, per_state.id LIMIT max_rows) page
+                 AND (user_name IS NULL OR candidate.assignee = user_name) AND (NOT only_unassigned OR candidate.assignee IS NULL)
+             ORDER BY candidate.deadline, candidate.id OFFSET 0) sorted
+         WHERE NOT only_on_hold OR (SELECT ledger.is_on_hold(r) FROM ledger.request r WHERE r.id = sorted.id)
+         ORDER BY sorted.deadline, sorted.id LIMIT max_rows)) page
     JOIN ledger.request r ON r.id = page.id
     CROSS JOIN LATERAL (
         SELECT jsonb_build_object('steps', count(*), 'steps_done', count(*) FILTER (WHERE s.state = 'done'),
@@ -181,25 +207,34 @@ $$;
 --   entries  their list rows, at most 1,000. The desk filters these by outcome, which only it can compute. So that common
 --            outcomes do not crowd out rare ones, at most `max_alike` rows have the same outcome inputs.
 --   next     the cursor of the last request that was considered, or null at the end of the list
-CREATE OR REPLACE FUNCTION desk.list_closed(
-    states text[], request_kind text, before_time timestamptz, before_id uuid, max_rows integer, max_alike integer) RETURNS jsonb
+CREATE OR REPLACE FUNCTION desk.closed_page(
+    states text[], request_kind text, before_time timestamptz, before_id uuid, max_rows integer, max_alike integer,
+    only_appeals boolean DEFAULT false) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
     WITH
     newest AS (
-        SELECT per_state.*, row_number() OVER (ORDER BY per_state.closed_at DESC, per_state.id DESC) AS position
-        FROM unnest(states) AS listed (state) CROSS JOIN LATERAL (
-            -- Only one branch runs: kinds other than deletion have their own partial index.
-            (SELECT c.id, c.closed_at, c.kind, c.state, c.decision ->> 'outcome' AS decision, c.outcome_key FROM ledger.closed c
-             WHERE coalesce(request_kind, 'deletion') = 'deletion' AND c.state = listed.state AND c.kind = coalesce(request_kind, c.kind)
-                 AND (c.closed_at, c.id) < (before_time, before_id)
-             ORDER BY c.closed_at DESC, c.id DESC LIMIT max_rows)
+        SELECT matching.*, row_number() OVER (ORDER BY matching.closed_at DESC, matching.id DESC) AS position
+        FROM (
+            -- Only one branch runs: kinds other than deletion have their own partial index, and appeals are few.
+            SELECT per_state.* FROM unnest(states) AS listed (state) CROSS JOIN LATERAL (
+                (SELECT c.id, c.closed_at, c.kind, c.state, c.decision ->> 'outcome' AS decision, c.outcome_key FROM ledger.closed c
+                 WHERE coalesce(request_kind, 'deletion') = 'deletion' AND c.state = listed.state AND c.kind = coalesce(request_kind, c.kind)
+                     AND (c.closed_at, c.id) < (before_time, before_id)
+                 ORDER BY c.closed_at DESC, c.id DESC LIMIT max_rows)
+                UNION ALL
+                (SELECT c.id, c.closed_at, c.kind, c.state, c.decision ->> 'outcome' AS decision, c.outcome_key FROM ledger.closed c
+                 WHERE request_kind <> 'deletion' AND c.kind <> 'deletion' AND c.kind = request_kind AND c.state = listed.state
+                     AND (c.closed_at, c.id) < (before_time, before_id)
+                 ORDER BY c.closed_at DESC, c.id DESC LIMIT max_rows)) per_state
+            WHERE NOT only_appeals
             UNION ALL
-            (SELECT c.id, c.closed_at, c.kind, c.state, c.decision ->> 'outcome' AS decision, c.outcome_key FROM ledger.closed c
-             WHERE request_kind <> 'deletion' AND c.kind <> 'deletion' AND c.kind = request_kind AND c.state = listed.state
-                 AND (c.closed_at, c.id) < (before_time, before_id)
-             ORDER BY c.closed_at DESC, c.id DESC LIMIT max_rows)) per_state
-        ORDER BY per_state.closed_at DESC, per_state.id DESC LIMIT max_rows),
+            SELECT appealed.* FROM ledger.appeal a CROSS JOIN LATERAL (
+                SELECT c.id, c.closed_at, c.kind, c.state, c.decision ->> 'outcome', c.outcome_key FROM ledger.closed c
+                WHERE c.id = a.request OFFSET 0) appealed
+            WHERE only_appeals AND appealed.state = ANY (states) AND appealed.kind = coalesce(request_kind, appealed.kind)
+                AND (appealed.closed_at, appealed.id) < (before_time, before_id)) matching
+        ORDER BY matching.closed_at DESC, matching.id DESC LIMIT max_rows),
     scanned AS MATERIALIZED (
         SELECT c.closed_at AS at, c.id, c.position, row_number() OVER (
             PARTITION BY coalesce(c.outcome_key, uuid_send(c.id)), c.kind, c.state, c.decision ORDER BY c.position) AS rank_among_alike
@@ -232,14 +267,17 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
     ORDER BY r.deadline, r.id LIMIT max_rows
 $$;
 
--- Returns a page of the open requests assigned to `user_name`, in deadline order, as an array of list rows with counts
--- of their steps. A null filter or cursor matches every request. The rows omit the assignee, which is the same in all.
-CREATE OR REPLACE FUNCTION desk.list_assigned(
-    states text[], request_kind text, due_before timestamptz, after_time timestamptz, after_id uuid, max_rows integer, user_name text) RETURNS jsonb
-LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
-    SELECT coalesce(jsonb_agg(to_jsonb(assigned) || (SELECT ledger.format_open_row(r) - 'assignee' FROM ledger.request r WHERE r.id = assigned.id)
-                              ORDER BY assigned.deadline, assigned.id), '[]')
-    FROM staff.assigned_requests(states, request_kind, due_before, after_time, after_id, max_rows, user_name) assigned
+-- Returns an array of the first `max_rows` users to whom open requests are assigned, in alphabetical order. The
+-- recursion reads one index entry per user, however many requests they have.
+CREATE OR REPLACE FUNCTION desk.list_assignees(max_rows integer) RETURNS jsonb
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+    WITH RECURSIVE users (name) AS (
+        SELECT ''::text
+        UNION ALL
+        SELECT following.assignee FROM users CROSS JOIN LATERAL (
+            SELECT r.assignee FROM ledger.request r WHERE r.assignee > users.name ORDER BY r.assignee LIMIT 1) following)
+    SELECT to_jsonb(ARRAY(SELECT name FROM users OFFSET 1 LIMIT max_rows))
 $$;
 
 -- Returns an array of list rows for the requests whose ID ends in the 12 hexadecimal digits `suffix` (bytes 11 to 16),

@@ -183,6 +183,8 @@ const FIND_VIOLATIONS_JS: &str = "
 async fn every_page_fits_viewport_and_is_accessible() {
     with_timeout(async {
         let fixture = BrowserFixture::new().await;
+        let assign = "SELECT staff.assign(id, 'ada', repeat('w', 242) || '@example.com') FROM ledger.request WHERE kind <> 'deletion'";
+        fixture.ledger.superuser.batch_execute(assign).await.unwrap();
         for (name, path) in fixture.pages() {
             fixture.navigate(&path).await;
             fixture.check_page(name, "").await;
@@ -257,12 +259,14 @@ async fn pages_work_without_javascript() {
         let browser = &fixture.browser;
         browser.disable_scripts().await;
         fixture.navigate("/open").await;
-        // Follow the skip link to the content, choose the opt-out filter, and submit it.
+        // Follow the skip link to the content, choose unassigned opt-outs, and submit the filter.
         browser
-            .press_keys(&[TAB, ENTER, TAB, TAB, 'o', TAB, TAB, ENTER])
+            .press_keys(&[
+                TAB, ENTER, TAB, TAB, 'o', TAB, TAB, 'u', TAB, TAB, TAB, ENTER,
+            ])
             .await;
         fixture
-            .wait_for_path("/open?state=&kind=opt-out&due=")
+            .wait_for_path("/open?state=&kind=opt-out&due=&assignee=none")
             .await;
         let text = browser.text().await;
         assert!(

@@ -3,7 +3,8 @@
 
 use domicile::api::names::rights::Role;
 use domicile::ledger::demand::DemandClient;
-use domicile::ledger::desk::TaskKind;
+use domicile::ledger::desk::{AssigneeFilter, ClosedFilter, OpenFilter, TaskKind};
+use domicile::requests::model::RequestState;
 use tokio_postgres::Client;
 
 use super::fixture::*;
@@ -51,6 +52,17 @@ pub fn seed_sql(leased: u32, waiting: u32, ready: u32, closed: u32) -> String {
 /// Fills the search index. It is separate from `seed_requests`, because ledgers of earlier releases
 /// lack the table.
 const SEED_SEARCH_HASHES_SQL: &str = "INSERT INTO ledger.subject_index (request, search_hash) SELECT id, substring(hashes FOR 16) FROM ledger.request";
+
+/// Makes every thousandth request an appeal, and gives the open ones among them an assignee and a
+/// legal hold.
+const SEED_CASEWORK_SQL: &str = "\
+    UPDATE ledger.request SET assignee = 'ada' WHERE ('x' || right(id::text, 8))::bit(32)::int % 1000 = 0; \
+    INSERT INTO ledger.appeal (request, original, original_deciders) \
+    SELECT id, id, '{}' FROM (SELECT id FROM ledger.request UNION ALL SELECT id FROM ledger.closed) r \
+    WHERE ('x' || right(id::text, 8))::bit(32)::int % 1000 = 0; \
+    INSERT INTO ledger.legal_hold (id, basis, excluded_targets, review_by, placed_by, hashes, key_fingerprint, content) \
+    SELECT id, 'other', '{}', current_date, 'ada', ARRAY[substring(hashes FOR 16)], '', '' FROM ledger.request WHERE assignee = 'ada'; \
+    SELECT ledger.park_steps(ARRAY(SELECT id FROM ledger.legal_hold), '{1}')";
 
 /// Runs `sql` in a transaction that is rolled back. Returns each table's name, sequential scans and
 /// rows read.
@@ -249,6 +261,41 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn list_filters_read_only_the_requests_that_can_match() {
+    with_timeout(async {
+        // An automatic ANALYZE would change the query plans.
+        let fixture = PostgresFixture::start(&[("autovacuum", "off")]).await;
+        let mut superuser = fixture.create_ledger("w").await;
+        seed_requests(&superuser, 0, 0, 20_000, 20_000).await;
+        superuser.batch_execute(SEED_SEARCH_HASHES_SQL).await.unwrap();
+        let open = |filter| format!("desk.open_page('{{open,ready}}', NULL, 'infinity', '-infinity', gen_random_uuid(), 15, {filter})");
+        let closed = "desk.closed_page('{closed}', NULL, 'infinity', gen_random_uuid(), 15, 15, only_appeals => true) -> 'entries'";
+        for setup in [SEED_CASEWORK_SQL, "ANALYZE"] {
+            superuser.batch_execute(setup).await.unwrap();
+            for (list, length) in [
+                (open("user_name => 'ada'"), 15),
+                (open("user_name => 'ben'"), 0),
+                (open("only_unassigned => true"), 15),
+                (open("only_on_hold => true"), 15),
+                (open("only_appeals => true"), 15),
+                (open("only_unassigned => true, only_on_hold => true"), 0),
+                (closed.to_owned(), 15),
+                ("desk.list_assignees(200)".to_owned(), 1),
+            ] {
+                let sql = format!("SELECT jsonb_array_length({list})");
+                assert_eq!(superuser.query_one(&sql, &[]).await.unwrap().get::<_, i32>(0), length, "{list}");
+                let stats = measure_table_access(&mut superuser.client, &sql).await;
+                for table in ["request", "step", "closed", "subject_index"] {
+                    let (_, scans, rows) = table_stats(&stats, table);
+                    assert!(*scans == 0 && *rows <= 120, "{list}: {scans} scans and {rows} rows of {table}");
+                }
+            }
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn counts_read_only_a_few_contacts_per_epoch() {
     with_timeout(async {
         // An automatic ANALYZE would change the query plans.
@@ -369,6 +416,36 @@ async fn reports_latency_with_a_million_requests() {
         let started_at = std::time::Instant::now();
         gateway.submit(&batch, &targets).await.unwrap();
         record_time("submit 1000", started_at);
+    }
+    // This comes last, because the holds would change the cost of claims.
+    superuser.batch_execute(SEED_CASEWORK_SQL).await.unwrap();
+    for _ in 0..50 {
+        for (operation, assignee, only_on_hold, only_appeals) in [
+            ("assigned", AssigneeFilter::User("ada".into()), false, false),
+            ("unassigned", AssigneeFilter::Unassigned, false, false),
+            ("on hold", AssigneeFilter::Any, true, false),
+            ("appeals", AssigneeFilter::Any, false, true),
+        ] {
+            let filter = OpenFilter {
+                states: vec![RequestState::Open],
+                assignee,
+                only_on_hold,
+                only_appeals,
+                ..OpenFilter::default()
+            };
+            let started_at = std::time::Instant::now();
+            reader.list_open(&filter, None, 51).await.unwrap();
+            record_time(operation, started_at);
+        }
+        let filter = ClosedFilter {
+            states: &[RequestState::Closed],
+            kind: None,
+            disposition: None,
+            only_appeals: true,
+        };
+        let started_at = std::time::Instant::now();
+        reader.list_closed(filter, None, 50).await.unwrap();
+        record_time("past appeals", started_at);
     }
     for (operation, mut samples) in times {
         samples.sort_by(f64::total_cmp);
