@@ -1089,6 +1089,271 @@ spec:
                     - Close
                     type: string
                 type: object
+              portal:
+                description: >-
+                  Settings for the portal, on which data subjects submit requests, opt out and
+                  download their exports. Requires `mail`. If unset, the workflow has no public
+                  pages, and staff deliver exports themselves.
+                properties:
+                  autoApprove:
+                    description: "Kinds of request that start without approval by staff: `deletion` or `access`. A verified mailbox is then the only proof of the requester's identity. Staff still release each export."
+                    items:
+                      description: Kind of privacy request.
+                      enum:
+                      - deletion
+                      - access
+                      - correction
+                      - opt-out
+                      type: string
+                    maxItems: 4
+                    type: array
+                    x-kubernetes-list-type: set
+                  certificateFrom:
+                    description: >-
+                      TLS certificate for the host name in `url`. If unset, the portal uses a
+                      certificate from the workflow's own CA, which an Ingress can verify with the CA in the
+                      ConfigMap `WORKFLOW-gateway-ca`.
+                    properties:
+                      secretRef:
+                        description: >-
+                          Reference to a Secret in the workflow's namespace that has the keys `tls.crt`
+                          and `tls.key`, such as one that cert-manager issues.
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            type: string
+                        required:
+                        - name
+                        type: object
+                    required:
+                    - secretRef
+                    type: object
+                  codesPerHour:
+                    default: 1000
+                    description: >-
+                      Maximum number of codes per hour for new requests. Codes for downloads, and
+                      opt-outs, each have a limit of the same size. Defaults to 1,000.
+                    format: int32
+                    maximum: 100000
+                    minimum: 1
+                    type: integer
+                  otherMethods:
+                    description: >-
+                      The other ways to make a request, such as `Call 1-800-555-0100.` Every page
+                      shows this text, also while the gateway is unavailable.
+                    maxLength: 1000
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                      rule: "!self.contains('\\uFFFD')"
+                  priorityClassName:
+                    description: >-
+                      Name of the PriorityClass for the portal pods, which determines their
+                      scheduling and preemption priority.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                      rule: "!self.contains('\\uFFFD')"
+                  replicas:
+                    default: 2
+                    description: >-
+                      Number of portal replicas. With 0, your own website serves the pages at `url`
+                      and calls the gateway. Defaults to 2.
+                    format: int32
+                    maximum: 10
+                    minimum: 0
+                    type: integer
+                  resources:
+                    description: CPU and memory requests and limits for each portal pod.
+                    properties:
+                      limits:
+                        description: >-
+                          Maximum CPU and memory that each pod can use. Set the memory limit equal to the
+                          memory request; otherwise, a node under memory pressure can kill the pod at any
+                          time.
+                        properties:
+                          cpu:
+                            description: CPU quantity in cores, such as `2`, or in millicores, such as `250m`.
+                            maxLength: 32
+                            x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: "invalid CPU quantity: use cores, such as 2 or 0.5, or millicores, such as 250m (at most 10000 cores)"
+                              rule: >-
+                                isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                                q.compareTo(quantity('0')) >= 0 && q.compareTo(quantity('10k')) <= 0))
+                          memory:
+                            description: Memory quantity, such as `512Mi` or `2Gi`.
+                            maxLength: 32
+                            x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: "memory must be a valid quantity of at least 1Mi: include the unit, as in 512Mi or 2Gi (512m means half a byte, 512 means 512 bytes, and MB is not a valid unit)"
+                              rule: >-
+                                isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                                q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0))
+                        type: object
+                      requests:
+                        description: CPU and memory that the scheduler reserves for each pod.
+                        properties:
+                          cpu:
+                            description: CPU quantity in cores, such as `2`, or in millicores, such as `250m`.
+                            maxLength: 32
+                            x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: "invalid CPU quantity: use cores, such as 2 or 0.5, or millicores, such as 250m (at most 10000 cores)"
+                              rule: >-
+                                isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                                q.compareTo(quantity('0')) >= 0 && q.compareTo(quantity('10k')) <= 0))
+                          memory:
+                            description: Memory quantity, such as `512Mi` or `2Gi`.
+                            maxLength: 32
+                            x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: "memory must be a valid quantity of at least 1Mi: include the unit, as in 512Mi or 2Gi (512m means half a byte, 512 means 512 bytes, and MB is not a valid unit)"
+                              rule: >-
+                                isQuantity(string(self)) && ([quantity(string(self))].all(q,
+                                q.compareTo(quantity('0')) == 0 || q.compareTo(quantity('1Mi')) >= 0))
+                        type: object
+                    type: object
+                  service:
+                    description: Settings for the portal's Service, `WORKFLOW-portal`.
+                    properties:
+                      annotations:
+                        additionalProperties:
+                          maxLength: 1024
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                            rule: "!self.contains('\\uFFFD')"
+                        description: >-
+                          Annotations to add to the Service, for example to configure an ingress
+                          controller. An annotation that you remove here remains on the Service until you remove it
+                          there too.
+                        maxProperties: 16
+                        type: object
+                        x-kubernetes-validations:
+                        - message: "invalid annotation key: use a name with an optional DNS prefix, for example example.com/internal"
+                          rule: >-
+                            self.all(k,
+                            k.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$') && size(k) <= 316)
+                      appProtocol:
+                        description: >-
+                          Value of `appProtocol` for the Service's port, such as `https` or `HTTPS`. Some
+                          Gateway API implementations need it to connect with TLS, and they differ in the
+                          spelling that they accept. If unset, the port has no `appProtocol`.
+                        maxLength: 316
+                        minLength: 1
+                        pattern: ^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$
+                        type: string
+                    type: object
+                  textsFrom:
+                    description: >-
+                      Translations, logo and stylesheet. If unset, the portal has its built-in
+                      English texts.
+                    properties:
+                      configMapRef:
+                        description: >-
+                          Reference to a ConfigMap in the workflow's namespace with any of the keys
+                          `texts.LANGUAGE`, `logo.svg`, `logo.png` and `style.css`.
+                        properties:
+                          name:
+                            description: Name of the ConfigMap.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            type: string
+                        required:
+                        - name
+                        type: object
+                    required:
+                    - configMapRef
+                    type: object
+                  tolerations:
+                    description: Tolerations for the portal pods. They never override the residency policy.
+                    items:
+                      description: >-
+                        A toleration that allows pods to be scheduled on nodes with a matching taint,
+                        as in a pod's `spec.tolerations`.
+                      properties:
+                        effect:
+                          description: "Taint effect to match: `NoSchedule`, `PreferNoSchedule` or `NoExecute`. If unset, the toleration matches all effects."
+                          enum:
+                          - NoSchedule
+                          - PreferNoSchedule
+                          - NoExecute
+                          type: string
+                        key:
+                          description: >-
+                            Taint key to match. If unset, `operator` must be `Exists`, and the toleration
+                            matches all taint keys.
+                          maxLength: 317
+                          minLength: 1
+                          pattern: ^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?$
+                          type: string
+                        operator:
+                          description: >-
+                            How the taint's value is matched. `Equal` requires it to equal `value`;
+                            `Exists` matches any value. Defaults to `Equal`.
+                          enum:
+                          - Equal
+                          - Exists
+                          type: string
+                        tolerationSeconds:
+                          description: >-
+                            Time in seconds that a running pod stays on a node after a matching taint is
+                            added. Requires the effect `NoExecute`. If unset, the taint never evicts the pod.
+                          format: int64
+                          maximum: 31536000
+                          minimum: 0
+                          type: integer
+                        value:
+                          description: Taint value to match. Must be unset if `operator` is `Exists`.
+                          maxLength: 63
+                          pattern: ^(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?$
+                          type: string
+                      type: object
+                      x-kubernetes-validations:
+                      - message: "a toleration without a key must use the operator Exists, which matches every taint: set a key, or set operator to Exists"
+                        rule: has(self.key) || (has(self.operator) && self.operator == 'Exists')
+                      - message: "value must be unset when operator is Exists: remove value, or set operator to Equal"
+                        rule: "!has(self.value) || !has(self.operator) || self.operator == 'Equal'"
+                      - message: "tolerationSeconds applies only to evictions: set effect to NoExecute, or remove tolerationSeconds"
+                        rule: "!has(self.tolerationSeconds) || (has(self.effect) && self.effect == 'NoExecute')"
+                    maxItems: 16
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  trustedProxies:
+                    description: >-
+                      CIDR ranges of the proxies in front of the portal, such as the Ingress
+                      controller's pods. Only their `X-Forwarded-For` header is trusted. Without them, all
+                      visitors share the proxy's limit of 60 forms an hour.
+                    items:
+                      maxLength: 43
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
+                        rule: "!self.contains('\\uFFFD')"
+                    maxItems: 64
+                    type: array
+                    x-kubernetes-list-type: set
+                  url:
+                    description: >-
+                      External HTTPS URL of the portal, such as `https://rights.example.com`. Emails
+                      link to it. It needs a host name of its own, and can have a path only if
+                      `replicas` is 0.
+                    maxLength: 268
+                    pattern: >-
+                      ^https://[a-z0-9]([-a-z0-9.]*[a-z0-9])?(:[1-9][0-9]{0,4})?(/[-._~A-Za-z0-9]+)*/?$
+                    type: string
+                required:
+                - otherMethods
+                - url
+                type: object
               promptnessSeconds:
                 default: 10
                 description: >-

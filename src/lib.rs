@@ -18,6 +18,7 @@ pub use domicile_instance as instance;
 pub use domicile_ledger as ledger;
 pub use domicile_operator as operator;
 pub use domicile_pooler as pooler;
+pub use domicile_portal as portal;
 pub use domicile_requests as requests;
 pub use domicile_rules as rules;
 pub use domicile_shared as shared;

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use domicile::api::names::env;
 use domicile::cli::process::{self, shutdown_token};
 use domicile::shared::{log_format, telemetry};
-use domicile::{desk, drill, gateway, instance, operator, pooler, worker};
+use domicile::{desk, drill, gateway, instance, operator, pooler, portal, worker};
 use tokio::runtime::Builder;
 
 #[derive(clap::Subcommand)]
@@ -23,6 +23,9 @@ pub enum ServerCommand {
     /// Run the gateway, which accepts privacy requests for a RightsWorkflow (in a gateway pod).
     #[command(hide = true)]
     Gateway(Box<gateway::Args>),
+    /// Serve the public pages for data subjects (in a portal pod).
+    #[command(hide = true)]
+    Portal(Box<portal::Args>),
     /// Upload a store's WAL and base backups to a bucket (started by the instance manager).
     #[command(hide = true)]
     Archive(Box<instance::archiving::ArchiveArgs>),
@@ -88,6 +91,10 @@ impl ServerCommand {
             Self::Gateway(args) => {
                 telemetry::init();
                 Box::pin(gateway::run(*args, shutdown_token()?)).await
+            }
+            Self::Portal(args) => {
+                telemetry::init();
+                Box::pin(portal::run(*args, shutdown_token()?, |_| {})).await
             }
             Self::Worker(args) => {
                 telemetry::init();

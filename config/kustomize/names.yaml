@@ -35,6 +35,7 @@ nameReference:
   - {kind: RightsWorkflow, path: spec/mail/oauth/caFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/mail/oauth/clientSecretFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/mail/urlFrom/secretKeyRef/name}
+  - {kind: RightsWorkflow, path: spec/portal/certificateFrom/secretRef/name}
   - {kind: RightsWorkflow, path: spec/targets/azureBlob/caFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/azureBlob/servicePrincipal/clientSecretFrom/secretKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/gcs/caFrom/secretKeyRef/name}
@@ -86,6 +87,7 @@ nameReference:
   version: v1
   fieldSpecs:
   - {kind: RightsWorkflow, path: spec/desk/lettersFrom/configMapRef/name}
+  - {kind: RightsWorkflow, path: spec/portal/textsFrom/configMapRef/name}
   - {kind: RightsWorkflow, path: spec/targets/mysql/rulesFrom/configMapKeyRef/name}
   - {kind: RightsWorkflow, path: spec/targets/postgresql/rulesFrom/configMapKeyRef/name}
 - kind: PrivacyDataStore

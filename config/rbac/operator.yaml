@@ -126,7 +126,7 @@ rules:
 - apiGroups: [""]
   resources: [configmaps]
   verbs: [get, list, watch, create, patch, update, delete]
-# Manage the ServiceAccounts of a store's instances and of a workflow's gateways, workers and desk.
+# Manage the ServiceAccounts of a store's instances and of a workflow's gateways, workers, desk and portal.
 - apiGroups: [""]
   resources: [serviceaccounts]
   verbs: [get, list, watch, create, patch, delete]
@@ -141,7 +141,7 @@ rules:
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
   verbs: [get, list, watch, create, patch, delete]
-# Manage the Deployments of gateways, regional worker pools and the desk.
+# Manage the Deployments of gateways, regional worker pools, the desk and the portal.
 - apiGroups: [apps]
   resources: [deployments]
   verbs: [get, list, watch, create, patch, delete]
@@ -153,8 +153,8 @@ rules:
 - apiGroups: [autoscaling]
   resources: [horizontalpodautoscalers]
   verbs: [get, list, watch, create, patch, delete]
-# Restrict connections to gateways, workers, desks and instances. The policies for desks and instances are deleted when the spec no longer
-# requires them.
+# Restrict connections to gateways, workers, desks, portals and instances. The policies for desks, portals and instances are deleted when
+# the spec no longer requires them.
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]
   verbs: [get, list, watch, create, patch, delete]

@@ -49,6 +49,7 @@ pub mod region;
 pub mod residency_policy;
 pub mod rights_desk;
 pub mod rights_mail;
+pub mod rights_portal;
 pub mod rights_targets;
 pub mod rights_workflow;
 pub mod scheduling;

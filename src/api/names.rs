@@ -344,6 +344,8 @@ pub mod rights {
     pub const FRONT_DESK: &str = "front-desk";
     /// HTTPS port of the desk.
     pub const DESK_PORT: u16 = 8443;
+    /// HTTPS port of the portal.
+    pub const PORTAL_PORT: u16 = 8443;
 
     /// Paths inside the pods of gateways, workers and desks.
     pub mod paths {
@@ -371,6 +373,12 @@ pub mod rights {
         pub const LETTERS: &str = "/etc/domicile/rights/letters";
         /// Credentials of the SMTP relay: url, ca.crt, client-secret, oauth-ca.crt. Only workers that send mail.
         pub const MAIL: &str = "/etc/domicile/rights/mail";
+        /// The portal's settings (portal.json), and its credentials for the gateway (ca.crt, token).
+        pub const PORTAL: &str = "/etc/domicile/rights/portal";
+        /// Server certificate for the portal's external URL, if the workflow specifies one.
+        pub const PORTAL_CERTIFICATE: &str = "/etc/domicile/rights/portal-certificate";
+        /// The portal's translations, logo and stylesheet.
+        pub const PORTAL_TEXTS: &str = "/etc/domicile/rights/portal-texts";
     }
 
     /// Database role of a workflow component, which limits its access to the ledger.
@@ -552,6 +560,24 @@ pub mod rights {
     #[must_use]
     pub fn desk_cookie_keys(workflow: &str) -> String {
         format!("{workflow}-rights-desk-cookie-keys")
+    }
+
+    /// Returns the name of the portal's ServiceAccount, Deployment, ConfigMap and related objects.
+    #[must_use]
+    pub fn portal(workflow: &str) -> String {
+        format!("{workflow}-rights-portal")
+    }
+
+    /// Returns the name of the portal's Service.
+    #[must_use]
+    pub fn portal_service(workflow: &str) -> String {
+        format!("{workflow}-portal")
+    }
+
+    /// Returns the name of the Secret with the portal's server certificate.
+    #[must_use]
+    pub fn portal_serving(workflow: &str) -> String {
+        format!("{workflow}-rights-portal-serving")
     }
 
     /// ClusterRole that lets gateways and desks create TokenReviews and SubjectAccessReviews.

@@ -105,9 +105,9 @@ pub enum Data {
     Snapshot,
     /// Workers, which read and erase personal data.
     Worker,
-    /// Gateways, which receive privacy requests, and the desk (web console).
+    /// Gateways, which receive privacy requests, the desk (web console) and the portal.
     Gateway,
-    /// Exports of access requests, which gateways and the desk serve.
+    /// Exports of access requests, which gateways, the desk and the portal serve.
     Export,
 }
 

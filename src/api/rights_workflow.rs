@@ -30,6 +30,7 @@ use super::privacy_data_store::Resources;
 use super::region::NameRef;
 use super::rights_desk::DeskSpec;
 use super::rights_mail::MailSpec;
+use super::rights_portal::PortalSpec;
 use super::rights_targets::{Resolution, RulesFileStatus, Target};
 use super::scheduling::Toleration;
 use super::schema::{conditions_schema, date_time_schema};
@@ -166,6 +167,11 @@ pub struct RightsWorkflowSpec {
     /// Settings for the desk, a web console for the staff who handle privacy requests. If unset, no desk is deployed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub desk: Option<DeskSpec>,
+
+    /// Settings for the portal, on which data subjects submit requests, opt out and download their exports. Requires `mail`. If unset, the
+    /// workflow has no public pages, and staff deliver exports themselves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub portal: Option<PortalSpec>,
 
     /// Settings for the workers, which execute privacy requests against the targets.
     pub workers: Workers,

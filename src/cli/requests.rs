@@ -70,8 +70,9 @@ pub struct RequestsCommand {
         group = "gateway-call"
     )]
     record: Option<PathBuf>,
-    /// Save the export of an access request to this file, which must not exist. An export can be downloaded only once. The
-    /// ServiceAccount must be bound to the role domicile-archives.
+    /// Save the export of an access request to this file, which must not exist. This counts as the response: it closes the request
+    /// and deletes the export, so you must deliver the file yourself. To review an export, use the desk. The ServiceAccount must be bound to
+    /// the role domicile-archives.
     #[arg(long, value_name = "FILE", requires = "request")]
     save: Option<PathBuf>,
     /// List the workflows in all namespaces.
@@ -172,8 +173,8 @@ pub async fn show_request(
             Err(error) => format!("warning: failed to check the export for secrets: {error:#}\n"),
         };
         format!(
-            "Saved the export to {} ({bytes} bytes). Review it before you deliver it, because it may contain other people's \
-             data\n{warnings}",
+            "Saved the export to {} ({bytes} bytes). The request now counts as answered, and this is the only copy: deliver it to the \
+             data subject yourself. It may contain other people's data\n{warnings}",
             file.display()
         )
     };

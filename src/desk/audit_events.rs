@@ -85,7 +85,13 @@ pub fn describe_action(event: &AuditEvent) -> String {
         "correct" => "entered the corrected values",
         "attest" => "completed a manual task",
         "permit" => "reset the lookup limit of another user",
-        "fetch" => "downloaded the export",
+        "verify-mailbox" => "verified that the requester controls the mailbox",
+        "review" => "reviewed the export",
+        "exclude" => "changed what the export leaves out",
+        "release" => "released the export",
+        "revoke-release" => "revoked the release of the export",
+        "download" => "started to download the export",
+        "fetch" | "finish-download" => "downloaded the export",
         "look" if event.details.get("found").is_some() => "searched for a data subject",
         "look" if event.details.get("notes").is_some() => "viewed the notes of a denied request",
         "look" if detail("hold").is_some() => "viewed the data subject of a legal hold",
@@ -94,6 +100,7 @@ pub fn describe_action(event: &AuditEvent) -> String {
         "letter" => match detail("letter") {
             Some("receipt") => "sent the acknowledgment",
             Some("extension") => "sent the extension notice",
+            Some("release") => "sent the download link",
             Some("refusal") => "sent the denial notice",
             _ => "sent the final response",
         },
@@ -124,7 +131,9 @@ fn describe_detail(action: &str, key: &str, value: &Value) -> Option<(String, St
         .as_str()
         .map_or_else(|| value.to_string(), str::to_owned);
     let (label, text) = match (action, key, text.as_str()) {
-        ("letter", "letter", "receipt" | "extension" | "refusal" | "answer")
+        ("letter", "letter", "receipt" | "extension" | "release" | "refusal" | "answer")
+        | ("exclude", "queue", _)
+        | ("exclude", _, "[]")
         | ("close", "outcome", "refused") => return None,
         ("close", "outcome", "done") => ("Outcome", "Fulfilled".to_owned()),
         ("close", "outcome", "nobody-found") => ("Outcome", "No match".to_owned()),
@@ -139,6 +148,8 @@ fn describe_detail(action: &str, key: &str, value: &Value) -> Option<(String, St
             "New deadline",
             at.parse().map_or_else(|_| at.to_owned(), format_timestamp),
         ),
+        ("exclude", "excluded", _) => ("Items left out", value.as_array()?.len().to_string()),
+        ("exclude", "restored", _) => ("Items restored", value.as_array()?.len().to_string()),
         ("attest", "target", target) => ("System", target.to_owned()),
         ("attest", "result", code) => ("Result", ui_text::humanize_name(code)),
         ("opt-in" | "opt-in-refused", "purposes", _) => (

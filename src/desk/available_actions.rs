@@ -31,6 +31,8 @@ pub struct CloseAction {
 pub struct AvailableActions {
     pub approve: bool,
     pub download_export: bool,
+    pub review_export: bool,
+    pub revoke_release: bool,
     pub close: Vec<CloseAction>,
     /// Submit a replacement request with the identifier that a target (a system that holds personal
     /// data) needs.
@@ -64,6 +66,8 @@ impl AvailableActions {
         Self {
             approve: permissions.approve && task == Some(TaskKind::Approve),
             download_export: permissions.fetch && task == Some(TaskKind::DeliverExport),
+            review_export: permissions.fetch && view.state == RequestState::Ready,
+            revoke_release: permissions.fetch && view.release().is_some(),
             close: close_actions(view, task, permissions),
             resubmit: permissions.create && task == Some(TaskKind::Resubmit),
             supersede: permissions.update && task == Some(TaskKind::Resubmit),
@@ -134,7 +138,7 @@ fn retry_label(view: &RequestView, task: Option<TaskKind>) -> Option<&'static st
 /// Returns the formatted deadline after an extension, or `None` if the deadline cannot be extended.
 fn extended_due_date(details: &RequestDetails, now: Timestamp) -> Option<String> {
     let view = &details.view;
-    if view.extended_to.is_some() {
+    if view.extended_to.is_some() || view.released_at().is_some() {
         return None;
     }
     let new_deadline = extended_deadline(view, now, now).ok()?;

@@ -23,6 +23,7 @@ pub fn list_accepted(view: &RequestView) -> Vec<(String, &'static str)> {
             let letter = match &*notice.letter {
                 "receipt" => Letter::Receipt,
                 "extension" => Letter::Extension,
+                "release" => Letter::Release,
                 _ => Letter::Answer,
             };
             (notice.letter.clone(), letter.title())
@@ -42,11 +43,20 @@ fn describe(notice: &NoticeView, view: &RequestView) -> Option<String> {
         "receipt" => "acknowledgment",
         "extension" if view.extended_to.is_some() => "extension notice",
         "extension" => "extension notice, without which the deadline is not extended,",
+        "release" => "download link",
         _ => "final response",
     };
     let (status, remedy) = match notice.state {
         NoticeState::Accepted | NoticeState::Canceled => return None,
         NoticeState::Queued => ("is queued", "Domicile sends it automatically."),
+        NoticeState::Delayed if notice.letter == "release" => (
+            "has been queued for more than four hours",
+            "Ask the workflow administrator to check the email settings, or download the export and deliver it yourself.",
+        ),
+        NoticeState::Failed if notice.letter == "release" => (
+            "has not been delivered",
+            "Release the export again once the cause is fixed, or download the export and deliver it yourself.",
+        ),
         NoticeState::Delayed => (
             "has been queued for more than four hours",
             "Ask the workflow administrator to check the email settings, or send the letter yourself and mark it as sent.",

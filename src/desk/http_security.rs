@@ -1,33 +1,18 @@
 //! HTTP middleware of the desk that adds security headers to every response and rejects forged
-//! requests.
-//!
-//! The headers restrict the browser to the desk's own resources, disable caching and suppress the
-//! referrer. Requests for an unknown host name are rejected, because another site could point its
-//! own name at the desk (DNS rebinding). State-changing requests from other origins are rejected
-//! too (CSRF).
+//! requests, as described in [`browser_security`].
 
 use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
+pub use domicile_gateway::browser_security::AllowedHosts;
+use domicile_gateway::browser_security::{self, Rejection};
 use tokio::time::Instant;
 
 use crate::metrics::DeskMetrics;
-
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; \
-    frame-ancestors 'none'";
-
-/// The host names and the origin under which browsers may reach the desk.
-#[derive(Clone)]
-pub struct AllowedHosts {
-    /// Returns whether a `Host` header value names the desk.
-    pub is_allowed: Arc<dyn Fn(&str) -> bool + Send + Sync>,
-    /// The desk's own origin, in the format of the `Origin` header.
-    pub origin: Option<String>,
-}
 
 /// Wraps `pages` in the security middleware, which also records request metrics.
 pub fn with_security_layer(
@@ -44,58 +29,22 @@ async fn enforce_security(
     next: Next,
 ) -> Response {
     let started = Instant::now();
-    let mut response =
-        match check_request(&hosts, request.method(), request.uri(), request.headers()) {
-            Some((status, message)) => (status, message).into_response(),
-            None => next.run(request).await,
-        };
-    let headers = response.headers_mut();
-    for (name, value) in [
-        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        (header::REFERRER_POLICY, "no-referrer"),
-    ] {
-        headers.insert(name, HeaderValue::from_static(value));
-    }
-    // Static assets set their own `Cache-Control` header.
-    headers
-        .entry(header::CACHE_CONTROL)
-        .or_insert(HeaderValue::from_static("no-store"));
-    metrics.record_response(response.status(), started.elapsed());
-    response
-}
-
-/// Returns the status and message with which to reject the request, or `None` to accept it.
-fn check_request(
-    hosts: &AllowedHosts,
-    method: &Method,
-    uri: &Uri,
-    headers: &HeaderMap,
-) -> Option<(StatusCode, &'static str)> {
-    let header_value = |name| {
-        headers
-            .get(name)
-            .and_then(|v: &HeaderValue| v.to_str().ok())
-    };
-    let host = header_value(header::HOST).or_else(|| uri.authority().map(|a| a.as_str()));
-    if !host.is_some_and(|host| (hosts.is_allowed)(host)) {
-        return Some((
+    let mut response = match hosts.check(&request) {
+        Ok(()) => next.run(request).await,
+        Err(Rejection::UnknownHost) => (
             StatusCode::MISDIRECTED_REQUEST,
             "The desk is not served at this host name. Open the URL in spec.desk.url of the RightsWorkflow.\n",
-        ));
-    }
-    if [Method::GET, Method::HEAD].contains(method) {
-        return None;
-    }
-    let is_same_origin = match headers.get("sec-fetch-site") {
-        Some(site) => site == "same-origin",
-        // Older browsers send no `Sec-Fetch-Site`, but they do send `Origin`.
-        None => hosts.origin.is_some() && header_value(header::ORIGIN) == hosts.origin.as_deref(),
+        )
+            .into_response(),
+        Err(Rejection::CrossSite) => (
+            StatusCode::FORBIDDEN,
+            "The form was submitted from another site and was rejected. No changes were made.\n",
+        )
+            .into_response(),
     };
-    (!is_same_origin).then_some((
-        StatusCode::FORBIDDEN,
-        "The form was submitted from another site and was rejected. No changes were made.\n",
-    ))
+    browser_security::add_headers(response.headers_mut());
+    metrics.record_response(response.status(), started.elapsed());
+    response
 }
 
 #[cfg(test)]

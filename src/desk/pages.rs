@@ -17,7 +17,7 @@
 //! - `data_map`: the systems' tables; `findings`: actions on content scans and omissions
 //! - `letters`: letters to the data subject
 //! - `submit`: the new-request form; `import`: spreadsheet import; `opt_ins`: renewed consent
-//! - `subject_data`: a data subject's identifiers and export
+//! - `subject_data`: a data subject's identifiers and export; `review`: the export's items
 //! - `compliance_metrics`, `register`: yearly reports
 //! - `audit_log`: the audit log
 //! - `lookup_limits`: users who have reached the hourly limit of data subject lookups
@@ -54,6 +54,7 @@ mod overview;
 mod reference;
 mod register;
 mod request;
+mod review;
 mod steps;
 mod subject_data;
 mod subject_search;
@@ -213,6 +214,14 @@ pub fn router(desk: Arc<Desk>) -> Router {
             get(request::page).post(request::page_with_subject),
         )
         .route("/requests/{id}/copy", post(subject_data::download_export))
+        .route(
+            "/requests/{id}/review",
+            get(review::start_page).post(review::page),
+        )
+        .route(
+            "/requests/{id}/review/file",
+            get(actions::redirect_to_tasks).post(review::show_file),
+        )
         .route(
             "/requests/{id}/letters",
             get(letters::page).post(letters::page_with_contact),

@@ -10,16 +10,14 @@ use std::time::Duration;
 use anyhow::Context as _;
 use domicile_gateway::ListenAddresses;
 use domicile_gateway::auth::review_client::{ReviewScope, accepted_audiences};
-use domicile_gateway::server::{ConnectionLimits, HttpServer, ServerPhase};
+use domicile_gateway::frontend::Frontend;
+use domicile_gateway::server::{ConnectionLimits, ServerPhase};
 use domicile_gateway::tls;
 use domicile_shared::log_format::set_process_field;
 use kube::{Client, Config};
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
 
 use crate::http_security::{AllowedHosts, with_security_layer};
 use crate::metrics::{self, DeskMetrics, ProbeState};
@@ -33,12 +31,6 @@ const HTTPS_LIMITS: ConnectionLimits = ConnectionLimits {
     max_connections: 1_024,
     max_age: Duration::from_secs(300),
 };
-const PROBE_LIMITS: ConnectionLimits = ConnectionLimits {
-    max_connections: 32,
-    max_age: Duration::from_secs(60),
-};
-/// How long shutdown waits for in-flight requests.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Runs until `stop` is canceled and in-flight requests have finished. Fails if the configuration,
 /// the certificates or a listen address is unavailable.
@@ -91,58 +83,27 @@ pub async fn run_with(
     let metrics = Arc::new(DeskMetrics::default());
     let app = sign_in.attach(pages::router(desk.clone()));
 
-    let (https, http) = (bind(args.https).await?, bind(args.http).await?);
-    on_listening(ListenAddresses {
-        https: https.local_addr()?,
-        http: http.local_addr()?,
-    });
     let (phase_tx, phase) = watch::channel(ServerPhase::Serving);
-    // The probe server runs until the process exits, so that probes can observe the shutdown.
-    let (_probe_phase_tx, probe_phase) = watch::channel(ServerPhase::Serving);
     let probe_state = ProbeState {
         desk: desk.clone(),
         metrics: metrics.clone(),
-        phase: phase.clone(),
-    };
-    let probes = HttpServer {
-        listener: http,
-        tls: None,
-        app: metrics::router(probe_state.clone()),
-        limits: PROBE_LIMITS,
-        phase: probe_phase,
-        metrics: None,
-    };
-    let server = HttpServer {
-        listener: https,
-        tls: Some(tls),
-        app: with_security_layer(app, hosts, metrics).merge(metrics::readiness_router(probe_state)),
-        limits: HTTPS_LIMITS,
         phase,
+    };
+    let frontend = Frontend {
+        addresses: ListenAddresses {
+            https: args.https,
+            http: args.http,
+        },
+        tls,
+        app: with_security_layer(app, hosts, metrics)
+            .merge(metrics::readiness_router(probe_state.clone())),
+        probes: metrics::router(probe_state),
+        limits: HTTPS_LIMITS,
+        phase: phase_tx,
         metrics: None,
+        leave_seconds: args.leave_seconds,
     };
     let mut background_tasks = JoinSet::new();
-    background_tasks.spawn(probes.run());
     background_tasks.spawn(async move { desk.run_background_tasks().await });
-    let mut server_task = tokio::spawn(server.run());
-    info!("desk started");
-
-    tokio::select! {
-        () = stop.cancelled() => {}
-        _ = &mut server_task => anyhow::bail!("the HTTPS server stopped unexpectedly"),
-    }
-    info!("shutting down: readiness probe now fails");
-    phase_tx.send_replace(ServerPhase::Draining);
-    // Keep serving until load balancers have removed this pod.
-    sleep(Duration::from_secs(args.leave_seconds)).await;
-    phase_tx.send_replace(ServerPhase::Closing);
-    if timeout(DRAIN_TIMEOUT, &mut server_task).await.is_err() {
-        warn!("timed out waiting for in-flight HTTP requests during shutdown");
-        server_task.abort();
-    }
-    Ok(())
-}
-
-async fn bind(address: std::net::SocketAddr) -> anyhow::Result<TcpListener> {
-    let listener = TcpListener::bind(address).await;
-    listener.with_context(|| format!("failed to listen on {address}"))
+    frontend.run(stop, on_listening).await
 }

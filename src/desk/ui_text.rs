@@ -316,8 +316,8 @@ pub fn task_instructions(task: TaskKind, view: &RequestView, targets: &[String])
             view.manual_work.as_ref().map(|work| format!(" Domicile cannot correct {}.", join_names(&work.targets))).unwrap_or_default()
         ),
         TaskKind::DeliverExport => {
-            "Download the export, check that it contains no personal data of other people, and send it to the data subject. \
-             Then mark it as delivered, which deletes the stored export."
+            "Review the export, and leave out the personal data of other people. The review's summary shows whether you can release it \
+             through the portal. If not, download it, send it to the data subject, and mark it as delivered, which deletes the stored export."
                 .to_owned()
         }
         TaskKind::Resubmit => format!(

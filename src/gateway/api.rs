@@ -19,6 +19,7 @@
 //! - `appeal`: submits an appeal against the decision on a request
 //! - `bounces`: records that an email was not delivered
 //! - `archive`: downloads the export ZIP of an access request
+//! - `releases`, [`portal`]: release an export to the data subject; serve anonymous visitors
 //! - `audit_log`: downloads the audit log
 //! - `targets`: cancels the work for a system that was removed from the workflow
 //! - `staff`, `openapi`: the code and the OpenAPI annotations that handlers share
@@ -36,8 +37,10 @@ pub mod lookups;
 mod manual_tasks;
 mod openapi;
 mod opt_ins;
+pub mod portal;
 pub mod read;
 mod refuse;
+mod releases;
 pub mod scans;
 mod staff;
 mod submit;
@@ -102,6 +105,7 @@ pub struct Gateway {
     pub download_permits: Arc<Semaphore>,
     /// Limits the number of concurrent batches of SendGrid's events.
     pub sendgrid_permits: Semaphore,
+    pub portal: portal::PortalCapacity,
     /// Set while the workflow is being deleted. New submissions are then rejected.
     pub rejects_new_requests: bool,
     /// Set if the residency policy does not permit exports where the gateway runs.
@@ -155,16 +159,21 @@ impl Gateway {
         let caller = self.admit(request, Verb::Create);
         async move {
             let caller = caller.await?;
-            if self.rejects_new_requests {
-                return Err(Problem::retryable(
-                    ProblemKind::WorkflowDeleted,
-                    "nothing was submitted: the workflow is being deleted and does not accept new requests. If its administrator \
-                     reverts the deletion, retry with the same Idempotency-Key",
-                    DELETING_RETRY_AFTER,
-                ));
-            }
+            self.check_accepts_requests()?;
             Ok(caller)
         }
+    }
+
+    fn check_accepts_requests(&self) -> Result<(), Problem> {
+        if self.rejects_new_requests {
+            return Err(Problem::retryable(
+                ProblemKind::WorkflowDeleted,
+                "nothing was submitted: the workflow is being deleted and does not accept new requests. If its administrator \
+                 reverts the deletion, retry with the same Idempotency-Key",
+                DELETING_RETRY_AFTER,
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -292,6 +301,14 @@ fn api_routes() -> OpenApiRouter<SharedGateway> {
         .routes(routes!(submit::submit_bulk))
         .routes(routes!(read::get_request))
         .routes(routes!(archive::fetch))
+        .routes(routes!(releases::release))
+        .routes(routes!(releases::revoke))
+        .routes(routes!(portal::sessions::send_code))
+        .routes(routes!(portal::sessions::check_code))
+        .routes(routes!(portal::submissions::submit_request))
+        .routes(routes!(portal::submissions::submit_opt_out))
+        .routes(routes!(portal::exports::download))
+        .routes(routes!(portal::exports::confirm))
         .routes(routes!(actions::withdraw))
         .routes(routes!(actions::approve))
         .routes(routes!(refuse::refuse))
@@ -432,7 +449,7 @@ mod tests {
         let doc = openapi_json();
         assert!(doc["openapi"].as_str().unwrap().starts_with("3.1"), "{doc}");
         let paths = doc["paths"].as_object().unwrap();
-        assert_eq!(paths.len(), 36, "{:?}", paths.keys());
+        assert_eq!(paths.len(), 44, "{:?}", paths.keys());
         for (path, methods) in paths {
             for (method, operation) in methods.as_object().unwrap() {
                 let security = operation["security"].to_string();

@@ -16,11 +16,15 @@
 //! I/O.
 //!
 //! - `html`: renders records as HTML pages
+//! - `part_reader`: decodes one target's chunks, without the items that staff left out
+//! - [`review`]: lists the items for staff, page by page
 //! - `paths`: assigns safe, unique file names
 //! - `zip_writer`: streams the ZIP file and records each file's size and hash
 
 mod html;
+mod part_reader;
 mod paths;
+pub mod review;
 mod zip_writer;
 
 use std::io::{self, Write};
@@ -32,11 +36,14 @@ use serde_json::Value;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use domicile_ledger::ArchivePart;
-use domicile_requests::export_format::{Frame, FrameDecoder, malformed_export};
+use domicile_ledger::{ArchivePart, ExportArchive};
+use domicile_requests::export_format::{Frame, malformed_export};
 use domicile_requests::export_omissions::ExportOmission;
+use domicile_requests::view::RequestView;
+use domicile_rules::deadlines::receipt_date;
 use domicile_shared::html::escape_html;
 use html::{HtmlTable, link};
+use part_reader::PartReader;
 use zip_writer::{ArchiveWriter, ManifestEntry};
 
 /// A new HTML page starts once this many bytes of records are on the current one. Browsers render
@@ -64,6 +71,20 @@ pub struct ArchiveContents {
     pub parts: Vec<ArchivePart>,
     /// The data that the archive does not contain.
     pub omitted: Vec<ExportOmission>,
+}
+
+impl ArchiveContents {
+    #[must_use]
+    pub fn new(view: &RequestView, archive: ExportArchive) -> Self {
+        Self {
+            request: view.id,
+            received_at: view.received_at,
+            received_on: receipt_date(&view.regimes, view.kind, view.received_at),
+            ready_at: archive.ready_at,
+            parts: archive.parts,
+            omitted: view.export_omissions(),
+        }
+    }
 }
 
 /// A target's entry in the manifest and the index page.
@@ -128,7 +149,7 @@ fn write_entries<W: Write>(
         write_data_files(
             archive,
             &dir,
-            &mut PartReader::new(chunks, part),
+            &mut PartReader::new(chunks, part, 0),
             &mut summary,
         )?;
         if summary.records + summary.files > 0 {
@@ -142,7 +163,7 @@ fn write_entries<W: Write>(
             write_html_pages(
                 archive,
                 &dir,
-                &mut PartReader::new(chunks, part),
+                &mut PartReader::new(chunks, part, 0),
                 &paths,
                 &mut summary,
             )?;
@@ -166,45 +187,6 @@ fn write_entries<W: Write>(
     Ok(())
 }
 
-/// Reads one target's export frame by frame, fetching chunks on demand. A frame is a collection
-/// name, a record, a file name or some bytes of a file.
-struct PartReader<'a> {
-    chunks: &'a mut dyn ChunkSource,
-    part: &'a ArchivePart,
-    next_chunk: i32,
-    decoder: FrameDecoder,
-}
-
-impl<'a> PartReader<'a> {
-    fn new(chunks: &'a mut dyn ChunkSource, part: &'a ArchivePart) -> Self {
-        Self {
-            chunks,
-            part,
-            next_chunk: 0,
-            decoder: FrameDecoder::default(),
-        }
-    }
-
-    fn next_frame(&mut self) -> io::Result<Option<Frame>> {
-        loop {
-            if let Some(frame) = self.decoder.next_frame()? {
-                return Ok(Some(frame));
-            }
-            if self.next_chunk == self.part.chunk_count {
-                let is_complete = self.decoder.is_at_frame_boundary();
-                return if is_complete {
-                    Ok(None)
-                } else {
-                    Err(malformed_export())
-                };
-            }
-            let chunk = self.chunks.read_chunk(self.part.queue, self.next_chunk)?;
-            self.decoder.push_chunk(&chunk);
-            self.next_chunk += 1;
-        }
-    }
-}
-
 /// Writes each collection as a JSON array, and each exported file unchanged.
 fn write_data_files<W: Write>(
     archive: &mut ArchiveWriter<W>,
@@ -214,7 +196,7 @@ fn write_data_files<W: Write>(
 ) -> io::Result<()> {
     // `Some` while a JSON array is open, and `Some(true)` once it has a record.
     let mut open_array: Option<bool> = None;
-    while let Some(frame) = reader.next_frame()? {
+    while let Some(frame) = reader.next_included()? {
         if open_array.is_some() && matches!(frame, Frame::Collection(_) | Frame::File(_)) {
             archive.write_all(b"\n]\n")?;
             open_array = None;
@@ -262,7 +244,7 @@ fn write_html_pages<W: Write>(
     let mut collection: Option<String> = None;
     let mut table = HtmlTable::default();
     let mut page_bytes = u64::MAX;
-    while let Some(frame) = reader.next_frame()? {
+    while let Some(frame) = reader.next_included()? {
         if matches!(frame, Frame::Bytes(_)) {
             continue;
         }

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
+use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
 use axum::http::header;
@@ -14,6 +15,7 @@ use futures::future::BoxFuture;
 use futures::stream;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
 use tracing::Span;
 use zeroize::Zeroizing;
 
@@ -30,29 +32,26 @@ const SEND_BUFFER_BYTES: usize = 64 << 10;
 pub type FetchChunks =
     Box<dyn Fn(i32, i32) -> BoxFuture<'static, anyhow::Result<Vec<(i32, Vec<u8>)>>> + Send>;
 
+/// Runs once the whole archive is written, before the response ends. Its failure aborts the response.
+pub type Completion = BoxFuture<'static, anyhow::Result<()>>;
+
 /// Returns a response that streams the archive, and a receiver that completes successfully once
-/// delivery is confirmed. `permit` is held until the archive has been written.
+/// delivery is confirmed. `permit` is held until the archive has been written, or `abort` is canceled.
 #[must_use]
 pub fn stream_archive(
     contents: ArchiveContents,
-    key: ChunkKey,
-    fetch: FetchChunks,
+    mut chunks: LedgerChunkSource,
     permit: OwnedSemaphorePermit,
+    abort: Arc<CancellationToken>,
 ) -> (Response, oneshot::Receiver<()>) {
     let disposition = format!("attachment; filename=\"{}.zip\"", contents.request);
-    let mut chunks = LedgerChunkSource {
-        fetch,
-        runtime: Handle::current(),
-        key,
-        prefetched: VecDeque::new(),
-    };
     let (out, body_rx) = mpsc::channel(2);
     // Use a blocking thread, because the writer compresses data and blocks on a slow client.
     let span = Span::current();
     tokio::task::spawn_blocking(move || {
         let (_permit, _span) = (permit, span.entered());
-        let result = write_archive(BodyWriter::new(out), &contents, &mut chunks);
-        match result.and_then(BodyWriter::finish) {
+        let result = write_archive(BodyWriter::new(out, abort), &contents, &mut chunks);
+        match result.and_then(|writer| writer.finish(chunks.completion)) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                 tracing::info!("export archive download was interrupted; the client can retry it");
@@ -100,21 +99,29 @@ fn body_from_channel(messages: mpsc::Receiver<BodyMessage>, delivery: DeliveryTr
 struct BodyWriter {
     out: mpsc::Sender<BodyMessage>,
     buffer: Vec<u8>,
+    abort: Arc<CancellationToken>,
 }
 
 impl BodyWriter {
-    fn new(out: mpsc::Sender<BodyMessage>) -> Self {
+    fn new(out: mpsc::Sender<BodyMessage>, abort: Arc<CancellationToken>) -> Self {
         let buffer = Vec::with_capacity(SEND_BUFFER_BYTES);
-        Self { out, buffer }
+        Self { out, buffer, abort }
     }
 
     fn send(&mut self, message: BodyMessage) -> io::Result<()> {
-        let result = self.out.blocking_send(message);
-        result.map_err(|_| io::ErrorKind::BrokenPipe.into())
+        let sent =
+            Handle::current().block_on(self.abort.run_until_cancelled(self.out.send(message)));
+        sent.and_then(Result::ok)
+            .ok_or(io::ErrorKind::BrokenPipe.into())
     }
 
-    fn finish(mut self) -> io::Result<()> {
+    fn finish(mut self, completion: Option<Completion>) -> io::Result<()> {
         self.flush()?;
+        if let Some(completion) = completion {
+            Handle::current()
+                .block_on(completion)
+                .map_err(io::Error::other)?;
+        }
         self.send(BodyMessage::End)
     }
 }
@@ -137,13 +144,25 @@ impl Write for BodyWriter {
     }
 }
 
-/// Reads chunks from the ledger a page at a time, and decrypts them.
-struct LedgerChunkSource {
+/// Reads chunks from the ledger a page at a time, and decrypts them. Use it only on a blocking thread.
+pub struct LedgerChunkSource {
     fetch: FetchChunks,
-    runtime: Handle,
     key: ChunkKey,
     /// The number and ciphertext of each chunk that has been fetched but not yet read.
     prefetched: VecDeque<(i32, Vec<u8>)>,
+    pub(crate) completion: Option<Completion>,
+}
+
+impl LedgerChunkSource {
+    #[must_use]
+    pub fn new(key: ChunkKey, fetch: FetchChunks) -> Self {
+        Self {
+            fetch,
+            key,
+            prefetched: VecDeque::new(),
+            completion: None,
+        }
+    }
 }
 
 impl ChunkSource for LedgerChunkSource {
@@ -156,7 +175,7 @@ impl ChunkSource for LedgerChunkSource {
                 .front()
                 .is_none_or(|(next, _)| *next != number)
         {
-            let fetched = self.runtime.block_on((self.fetch)(queue, number));
+            let fetched = Handle::current().block_on((self.fetch)(queue, number));
             self.prefetched = fetched.map_err(io::Error::other)?.into();
         }
         let next = self.prefetched.pop_front();

@@ -52,6 +52,8 @@ pub enum Verb {
     Approve,
     /// Place, read and release legal holds.
     Hold,
+    /// Act for anonymous visitors, who must prove that they control a mailbox.
+    Portal,
 }
 
 impl Verb {
@@ -69,6 +71,7 @@ impl Verb {
             Verb::Identify => "identify",
             Verb::Approve => "approve",
             Verb::Hold => "hold",
+            Verb::Portal => "portal",
         }
     }
 }

@@ -6,7 +6,8 @@
 //! A target is a system that holds personal data, and a step is the work for one request at one
 //! target. The desk is the web console.
 //!
-//! - [`server`], [`tls`]: connection handling and certificates
+//! - [`frontend`], [`server`], [`tls`], [`browser_security`]: startup, connections, certificates and
+//!   checks of browsers' requests, which the desk and the portal use too
 //! - [`auth`], [`limits`], [`bulk_queue`]: authentication, authorization and load limits
 //! - [`strict_json`], `json_diagnostics`: JSON parsing and syntax error messages
 //! - [`validate`], [`preparation`]: validation, deadlines and encryption of a submission
@@ -29,8 +30,10 @@ pub mod archive_stream;
 pub mod audit_log_stream;
 pub mod auth;
 pub mod backlog;
+pub mod browser_security;
 pub mod bulk_queue;
 pub mod delivery;
+pub mod frontend;
 pub mod group_commit;
 mod json_diagnostics;
 pub mod limits;
@@ -54,10 +57,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 use kube::{Client, Config};
 use rand::Rng as _;
-use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -68,15 +70,11 @@ use auth::review_client::{ReviewScope, accepted_audiences};
 use auth::token_auth::TokenAuthenticator;
 use domicile_api::names::rights::{GATEWAY_PORT, paths};
 use domicile_shared::log_format::set_process_field;
+use frontend::Frontend;
+pub use frontend::ListenAddresses;
 use metrics::Metrics;
-use server::{HttpServer, ServerPhase};
+use server::ServerPhase;
 
-/// How long to wait for in-flight requests at shutdown.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
-const PROBE_CONNECTION_LIMITS: server::ConnectionLimits = server::ConnectionLimits {
-    max_connections: 32,
-    max_age: Duration::from_secs(60),
-};
 /// Minimum interval between backlog counts. After a slow count, the interval is
 /// `COUNT_INTERVAL_FACTOR` times the query's duration.
 const MIN_COUNT_INTERVAL: Duration = Duration::from_secs(10);
@@ -178,15 +176,6 @@ impl Args {
     }
 }
 
-/// The addresses that the server has bound.
-#[derive(Clone, Copy, Debug)]
-pub struct ListenAddresses {
-    /// Serves the API.
-    pub https: SocketAddr,
-    /// Serves probes and metrics.
-    pub http: SocketAddr,
-}
-
 /// Runs the gateway until `stop` is canceled, and then drains in-flight requests. Fails if the
 /// configuration, keys or certificates cannot be loaded, or a port cannot be bound.
 pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
@@ -252,71 +241,37 @@ pub async fn run_with(
         counts_cache: api::read::CountsCache::default(),
         download_permits: Arc::new(Semaphore::new(api::archive::MAX_CONCURRENT_DOWNLOADS)),
         sendgrid_permits: Semaphore::new(api::bounces::sendgrid::MAX_CONCURRENT_BATCHES),
+        portal: api::portal::PortalCapacity::default(),
         rejects_new_requests: args.no_new_requests,
         refuses_exports: args.no_exports,
     });
 
-    let bind = async |address: SocketAddr| {
-        TcpListener::bind(address)
-            .await
-            .with_context(|| format!("failed to listen on {address}"))
-    };
-    let (https, http) = (bind(args.https).await?, bind(args.http).await?);
-    on_listening(ListenAddresses {
-        https: https.local_addr()?,
-        http: http.local_addr()?,
-    });
-    info!("gateway is accepting requests");
-
     let (phase_tx, phase) = watch::channel(ServerPhase::Serving);
     let (counts_tx, counts) = watch::channel(None);
-    // The probe server never leaves the `Serving` phase. It outlives the API server, so that probes
-    // can observe the shutdown.
-    let (_probe_phase_tx, probe_phase) = watch::channel(ServerPhase::Serving);
     let probe_state = probes::ProbeState {
         counts,
-        phase: phase.clone(),
+        phase,
         metrics: metrics.clone(),
     };
-    let probes = HttpServer {
-        listener: http,
-        tls: None,
-        app: probes::router(probe_state.clone()),
-        limits: PROBE_CONNECTION_LIMITS,
-        phase: probe_phase,
-        metrics: None,
-    };
-    let server = HttpServer {
-        listener: https,
-        tls: Some(tls),
-        app: api::router(gateway.clone()).merge(probes::readiness_router(probe_state)),
+    let frontend = Frontend {
+        addresses: ListenAddresses {
+            https: args.https,
+            http: args.http,
+        },
+        tls,
+        app: api::router(gateway.clone()).merge(probes::readiness_router(probe_state.clone())),
+        probes: probes::router(probe_state),
         limits: server::ConnectionLimits {
             max_connections: args.connections,
             max_age: Duration::from_secs(args.connection_seconds),
         },
-        phase,
+        phase: phase_tx,
         metrics: Some(metrics),
+        leave_seconds: args.leave_seconds,
     };
     let mut background_tasks = JoinSet::new();
-    background_tasks.spawn(probes.run());
     background_tasks.spawn(run_maintenance_loop(gateway, counts_tx));
-    let mut server_task = tokio::spawn(server.run());
-
-    tokio::select! {
-        () = stop.cancelled() => {}
-        _ = &mut server_task => anyhow::bail!("the HTTPS server stopped unexpectedly"),
-    }
-    info!("shutting down; the readiness probe now fails");
-    phase_tx.send_replace(ServerPhase::Draining);
-    // Keep serving until load balancers have stopped routing to this replica.
-    sleep(Duration::from_secs(args.leave_seconds)).await;
-    phase_tx.send_replace(ServerPhase::Closing);
-    if timeout(DRAIN_TIMEOUT, &mut server_task).await.is_err() {
-        warn!(
-            "timed out waiting for in-flight requests at shutdown; aborting them without acknowledgment"
-        );
-        server_task.abort();
-    }
+    frontend.run(stop, on_listening).await?;
     drop(commit_tasks);
     Ok(())
 }
@@ -344,6 +299,11 @@ async fn run_maintenance_loop(
                     .await
                 {
                     warn!(%error, "failed to record whether the ledger lacks legal holds");
+                }
+                // Also without a portal, so that its removal resolves the alert.
+                match ledger.code_delay().await {
+                    Ok(seconds) => gateway.metrics.set_code_delay(seconds),
+                    Err(error) => warn!(%error, "failed to read the delay of the portal's codes"),
                 }
                 if counts_tx.borrow().is_none() {
                     info!("connected to the ledger");

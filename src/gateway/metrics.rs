@@ -140,6 +140,8 @@ pub struct Metrics {
     in_flight: Gauge,
     connections: Gauge,
     ledger_reachable: Gauge,
+    codes: Family<[(&'static str, &'static str); 1], Counter>,
+    code_delay: Gauge<f64, AtomicU64>,
 }
 
 impl std::fmt::Debug for Metrics {
@@ -178,6 +180,8 @@ impl Default for Metrics {
             in_flight: Gauge::default(),
             connections: Gauge::default(),
             ledger_reachable: Gauge::default(),
+            codes: Family::default(),
+            code_delay: Gauge::default(),
             registry: Registry::default(),
         };
         registry.register(
@@ -285,6 +289,23 @@ impl Default for Metrics {
             "1 if the most recent attempt to read the ledger succeeded, 0 otherwise",
             metrics.ledger_reachable.clone(),
         );
+        registry.register(
+            "portal_codes",
+            "Number of codes that visitors of the portal have requested and confirmed",
+            metrics.codes.clone(),
+        );
+        registry.register_with_unit(
+            "portal_code_delay",
+            "Time for which the oldest unsent code has waited for the SMTP relay",
+            Unit::Seconds,
+            metrics.code_delay.clone(),
+        );
+        // This series starts at zero, so that an alert detects the first refusal.
+        let reason = ProblemKind::PortalLimit.slug();
+        metrics
+            .error_responses
+            .get_or_create(&ReasonLabels { reason })
+            .inc_by(0);
         Self {
             registry,
             ..metrics
@@ -293,6 +314,14 @@ impl Default for Metrics {
 }
 
 impl Metrics {
+    pub fn record_code(&self, stage: &'static str) {
+        self.codes.get_or_create(&[("stage", stage)]).inc();
+    }
+
+    pub fn set_code_delay(&self, seconds: f64) {
+        self.code_delay.set(seconds);
+    }
+
     pub fn record_submission(&self, submission: &SubmissionLabels, outcome: SubmissionOutcome) {
         let outcome = match outcome {
             SubmissionOutcome::Accepted => "accepted",

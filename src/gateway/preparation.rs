@@ -48,6 +48,15 @@ pub fn prepare_submission(
         validate::validate_submission(body, mode, workflow, Timestamp::now(), Uuid::now_v7())
             .map_err(Problem::from_faults)?;
     submission.idempotency_key = key;
+    prepare_validated(submission, mode, keyring)
+}
+
+/// Computes the deadlines of a valid submission, and encrypts it.
+pub(crate) fn prepare_validated(
+    submission: Submission,
+    mode: SubmissionMode,
+    keyring: &Keyring,
+) -> Result<PreparedSubmission, Problem> {
     let deadlines = compute_deadlines(&submission.regimes, submission.kind, submission.received_at)
         .map_err(|e| {
             Problem::from_faults(vec![Fault::new(

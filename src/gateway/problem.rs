@@ -66,6 +66,8 @@ problem_kinds! {
     KeyReused => 409, "idempotency-key-reused", "The idempotency key was already used for a different request";
     WrongState => 409, "wrong-state", "The privacy request's state does not allow this action";
     TargetInUse => 409, "target-in-use", "The target is still in the workflow";
+    NoPortal => 409, "no-portal", "The workflow has no portal";
+    SessionExpired => 410, "session-expired", "The code or the session has expired";
     ArchiveGone => 410, "archive-gone", "The export archive has been deleted";
     TooLarge => 413, "too-large", "The request body is too large";
     UnsupportedMediaType => 415, "unsupported-media-type", "The content type must be application/json";
@@ -83,12 +85,15 @@ problem_kinds! {
     UnsupportedKind => 422, "unsupported-kind", "This kind of request is not supported";
     /// An applicable law does not allow the request to wait for approval.
     ApprovalForbidden => 422, "approval-forbidden", "Approval cannot be required for this request";
+    WrongCode => 422, "wrong-code", "The code is wrong";
     InvalidTime => 422, "invalid-time", "Invalid timestamp";
     /// The applicable laws do not permit the extension.
     ExtensionNotAllowed => 422, "no-extension", "The deadline cannot be extended";
     /// A concurrency or memory limit of the gateway was reached.
     Overloaded => 429, "overloaded", "The gateway is overloaded";
     RateLimited => 429, "rate-limited", "Rate limit exceeded";
+    MailboxLimit => 429, "mailbox-limit", "The mailbox has had too many codes";
+    PortalLimit => 429, "portal-limit", "The portal has reached its hourly limit";
     Internal => 500, "internal", "Internal gateway error";
     LedgerUnavailable => 503, "ledger-unavailable", "The ledger is unavailable";
     LedgerFull => 503, "ledger-full", "The ledger is out of resources";

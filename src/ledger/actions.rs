@@ -178,7 +178,7 @@ fn encode_action(action: &RequestAction) -> Result<Value, LedgerError> {
 }
 
 /// Decodes the outcome code that the SQL functions return for an action.
-fn parse_outcome(code: Option<&str>) -> Result<ActionOutcome, LedgerError> {
+pub(super) fn parse_outcome(code: Option<&str>) -> Result<ActionOutcome, LedgerError> {
     match code {
         Some("changed") => Ok(ActionOutcome::Applied),
         Some("already") => Ok(ActionOutcome::AlreadyApplied),

@@ -61,8 +61,12 @@ const LOG_DOWNLOAD_QUERY: Query = Query {
     types: &[Type::UUID, Type::TEXT],
     timeout: Duration::from_secs(5),
 };
+const LOG_REVIEW_QUERY: Query = Query {
+    sql: "SELECT desk.log_review($1, $2)",
+    ..LOG_DOWNLOAD_QUERY
+};
 const ARCHIVE_QUERY: Query = Query {
-    sql: "SELECT * FROM desk.archive($1)",
+    sql: "SELECT * FROM desk.read_export($1)",
     types: &[Type::INT8],
     timeout: Duration::from_secs(3),
 };
@@ -107,6 +111,14 @@ pub enum SubjectAccess {
     NotFound,
     /// The user has reached the hourly limit on data subjects.
     RateLimited,
+}
+
+/// Why a user reads an export.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExportAccess {
+    Download,
+    /// Never counts toward a delivery.
+    Review,
 }
 
 impl Ledger {
@@ -186,15 +198,19 @@ impl Ledger {
         Ok(rows.first().ok_or_else(decode_error)?.try_get(0)?)
     }
 
-    /// Logs a download by `actor`, and then returns the metadata that is needed to read the export.
-    /// Returns `None` if the export is not ready. After an error, the download may have been
-    /// logged.
+    /// Logs the access by `actor`, and then returns the metadata that is needed to read the export.
+    /// Returns `None` if the export is not ready. After an error, the access may have been logged.
     pub async fn access_archive(
         &self,
         id: Uuid,
         actor: &str,
+        access: ExportAccess,
     ) -> Result<Option<ExportArchive>, LedgerError> {
-        match self.log_access(&LOG_DOWNLOAD_QUERY, id, actor).await? {
+        let query = match access {
+            ExportAccess::Download => &LOG_DOWNLOAD_QUERY,
+            ExportAccess::Review => &LOG_REVIEW_QUERY,
+        };
+        match self.log_access(query, id, actor).await? {
             Some(ticket) => self.query_archive(&ARCHIVE_QUERY, &ticket).await,
             None => Ok(None),
         }
@@ -210,7 +226,7 @@ impl Ledger {
         part_id: i32,
         first_index: i32,
     ) -> Result<Vec<(i32, Vec<u8>)>, LedgerError> {
-        self.query_chunks(&READ_CHUNKS_QUERY, id, part_id, first_index)
+        self.query_chunks(&READ_CHUNKS_QUERY, &id, part_id, first_index)
             .await
     }
 

@@ -175,6 +175,9 @@ pub struct RequestRow {
     /// When the export expires.
     #[serde(default)]
     pub fetch_by: Option<Timestamp>,
+    /// When the relay accepted the letter that links to the export.
+    #[serde(default)]
+    pub released_at: Option<Timestamp>,
     /// The number of steps. The step counts are set only in the list of open requests.
     #[serde(default)]
     pub steps: u32,

@@ -602,7 +602,7 @@ fn read_key(path: &Path) -> anyhow::Result<Option<Zeroizing<Vec<u8>>>> {
 }
 
 /// Pads with trailing spaces, which are insignificant in JSON and at the end of a message.
-fn pad(plaintext: Vec<u8>) -> Zeroizing<Vec<u8>> {
+pub(crate) fn pad(plaintext: Vec<u8>) -> Zeroizing<Vec<u8>> {
     let mut plaintext = Zeroizing::new(plaintext);
     let length = plaintext.len().next_multiple_of(PADDING_BLOCK_LEN);
     plaintext.resize(length, b' ');

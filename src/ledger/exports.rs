@@ -6,6 +6,7 @@
 //! This module handles only ciphertext. Callers [encrypt](crate::encryption::ChunkKey::encrypt) and
 //! [decrypt](crate::encryption::ChunkKey::decrypt) the chunks.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::fmt;
 use std::time::Duration;
@@ -51,7 +52,7 @@ const EXPIRE_EXPORTS_QUERY: Query = Query {
     timeout: Duration::from_secs(20),
 };
 const ARCHIVE_QUERY: Query = Query {
-    sql: "SELECT * FROM gateway.archive($1)",
+    sql: "SELECT *, NULL::bytea AS recipient FROM gateway.read_export($1)",
     types: &[Type::UUID],
     timeout: Duration::from_secs(3),
 };
@@ -95,6 +96,8 @@ pub struct ExportArchive {
     pub ready_at: Timestamp,
     /// The exported data, ordered by target name.
     pub parts: Vec<ArchivePart>,
+    /// The encrypted address to which a release would go. Only the desk receives it.
+    pub recipient: Option<Vec<u8>>,
 }
 
 impl fmt::Debug for ExportArchive {
@@ -116,6 +119,8 @@ pub struct ArchivePart {
     pub exported_at: Timestamp,
     /// The evidence that the connector reported for the export.
     pub evidence: Evidence,
+    /// The positions of the collections, records and files that staff have left out.
+    pub excluded: BTreeSet<i64>,
 }
 
 /// The result of storing an export chunk.
@@ -205,6 +210,7 @@ impl Ledger {
             wrapped_key: row.try_get("wrapped_key")?,
             ready_at: row.try_get("ready_at")?,
             parts: decode_json(row.try_get("parts")?)?,
+            recipient: row.try_get("recipient")?,
         }))
     }
 
@@ -218,7 +224,7 @@ impl Ledger {
         part_id: i32,
         first_index: i32,
     ) -> Result<Vec<(i32, Vec<u8>)>, LedgerError> {
-        self.query_chunks(&READ_CHUNKS_QUERY, id, part_id, first_index)
+        self.query_chunks(&READ_CHUNKS_QUERY, &id, part_id, first_index)
             .await
     }
 
@@ -226,14 +232,14 @@ impl Ledger {
     pub(super) async fn query_chunks(
         &self,
         query: &Query,
-        id: Uuid,
+        export: &(dyn ToSql + Sync),
         part_id: i32,
         first_index: i32,
     ) -> Result<Vec<(i32, Vec<u8>)>, LedgerError> {
         let limit = i32::try_from(CHUNKS_PER_READ).unwrap_or(1);
         let rows = self
             .pool
-            .query(query, &[&id, &part_id, &first_index, &limit])
+            .query(query, &[export, &part_id, &first_index, &limit])
             .await?;
         let chunks = rows
             .iter()

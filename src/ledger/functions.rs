@@ -31,6 +31,7 @@ const FUNCTION_FILES: &[&str] = &[
     include_str!("functions/manual_targets.sql"),
     include_str!("functions/omissions.sql"),
     include_str!("functions/outbox.sql"),
+    include_str!("functions/releases.sql"),
     include_str!("functions/reports.sql"),
     include_str!("functions/request_kinds.sql"),
     include_str!("functions/resolution.sql"),
@@ -42,6 +43,7 @@ const FUNCTION_FILES: &[&str] = &[
     include_str!("functions/suppression.sql"),
     include_str!("functions/targets.sql"),
     include_str!("functions/tasks.sql"),
+    include_str!("functions/verification.sql"),
     include_str!("functions/views.sql"),
     include_str!("functions/compatibility.sql"),
 ];
@@ -78,7 +80,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (53, "ce1a81346b2c14e0");
+    const VERSION_AND_DIGEST: (i32, &str) = (54, "0ad2200e48deb230");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES.iter().copied());

@@ -26,6 +26,7 @@
 //! - [`actions`]: user actions on requests
 //! - `leases`, `step_results`, `exports`: claiming and finishing steps; storing and reading exports
 //! - [`outbox`]: letters that are sent by email
+//! - [`verification`], `releases`: the portal's codes and sessions; its downloads
 //! - `targets`, `maintenance`: the workers' reports on targets; their bulk updates
 //! - `account_lookups`, `account_selection`: the results of identity resolution
 //! - `contacts`: contact addresses that are kept for the final response
@@ -78,6 +79,7 @@ pub mod standby_reads;
 pub mod store_load;
 pub mod suppression;
 pub mod types;
+pub mod verification;
 
 mod account_lookups;
 mod account_selection;
@@ -90,6 +92,7 @@ mod json;
 mod leases;
 mod maintenance;
 mod pool;
+mod releases;
 mod requests;
 mod retry;
 mod step_results;

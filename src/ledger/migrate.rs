@@ -87,6 +87,7 @@ const MIGRATIONS: &[Migration] = &[
     (51, "reissued_ids", ""),
     (52, "complete_retirement", ""),
     (53, "list_filters", ""),
+    (54, "portal", include_str!("migrations/0054_portal.sql")),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

@@ -22,7 +22,7 @@ use domicile_requests::notices::{NoticeFailure, NoticeState, Recipient};
 use domicile_requests::view::RequestView;
 
 const CLAIM_QUERY: Query = Query {
-    sql: "SELECT letter, request_view, claimed_at, epoch, wrapped_key, recipient FROM worker.claim_notices($1)",
+    sql: "SELECT letter, request_view, claimed_at, epoch, wrapped_key, recipient FROM worker.claim_letters($1, true)",
     types: &[Type::INT4],
     timeout: Duration::from_secs(10),
 };
@@ -43,6 +43,8 @@ pub struct ClaimedNotice {
     pub recipient: Result<Recipient, NoticeFailure>,
     /// The reason for a denial, as staff wrote it.
     pub explanation: Option<String>,
+    /// The language that the data subject chose.
+    pub language: Option<String>,
 }
 
 /// The result of an attempt to send a letter.
@@ -85,6 +87,23 @@ impl Ledger {
     }
 }
 
+impl Keyring {
+    /// Decrypts the address to which a request's letters are sent.
+    pub fn decrypt_recipient(
+        &self,
+        request: Uuid,
+        epoch: Date,
+        wrapped_key: &[u8],
+        ciphertext: &[u8],
+    ) -> Result<Recipient, NoticeFailure> {
+        let stored = self.decrypt_identifiers(request, epoch, wrapped_key, ciphertext);
+        let stored = stored.map_err(|_| NoticeFailure::KeyUnavailable)?;
+        let address = stored.values(Recipient::IDENTIFIER).first();
+        let recipient = address.and_then(|address| Recipient::parse(address));
+        recipient.ok_or(NoticeFailure::NoAddress)
+    }
+}
+
 fn decode_notice(row: &Row, keyring: &Keyring) -> Result<ClaimedNotice, LedgerError> {
     let view: serde_json::Value = row.try_get(1)?;
     let encrypted = view
@@ -92,20 +111,16 @@ fn decode_notice(row: &Row, keyring: &Keyring) -> Result<ClaimedNotice, LedgerEr
         .cloned()
         .map(decode_json)
         .transpose()?;
+    let language = view.get("language").cloned().map(decode_json).transpose()?;
     let request: RequestView = decode_json(view)?;
     let explanation =
         encrypted.map(|encrypted| decrypt_explanation(keyring, request.id, encrypted));
     let recipient = match row.try_get::<_, Option<Date>>(3)? {
         None => Err(NoticeFailure::NoAddress),
         Some(_) if explanation == Some(None) => Err(NoticeFailure::KeyUnavailable),
-        Some(epoch) => keyring
-            .decrypt_identifiers(request.id, epoch, row.try_get(4)?, row.try_get(5)?)
-            .map_err(|_| NoticeFailure::KeyUnavailable)
-            .and_then(|stored| {
-                let address = stored.values(Recipient::IDENTIFIER).first();
-                let recipient = address.and_then(|address| Recipient::parse(address));
-                recipient.ok_or(NoticeFailure::NoAddress)
-            }),
+        Some(epoch) => {
+            keyring.decrypt_recipient(request.id, epoch, row.try_get(4)?, row.try_get(5)?)
+        }
     };
     Ok(ClaimedNotice {
         letter: parse_variant(row.try_get(0)?)?,
@@ -113,6 +128,7 @@ fn decode_notice(row: &Row, keyring: &Keyring) -> Result<ClaimedNotice, LedgerEr
         claimed_at: row.try_get(2)?,
         recipient,
         explanation: explanation.flatten(),
+        language,
     })
 }
 

@@ -266,13 +266,15 @@ CREATE TABLE ledger.notice (
     -- The deadline that takes effect if the relay accepts this extension notice in time.
     extended_to timestamp with time zone,
     extension_reason text,
+    -- In an acknowledgment: the language that the data subject chose for all letters, if any.
+    language text,
     PRIMARY KEY (request, letter),
-    CHECK (letter = ANY (ARRAY['receipt'::text, 'extension'::text, 'answer'::text])),
     CHECK (state = ANY (ARRAY['queued'::text, 'accepted'::text, 'failed'::text, 'canceled'::text])),
     CHECK (failure ~ '^[a-z-]{1,32}$'::text),
     CHECK (reply_code >= 200 AND reply_code <= 599),
     CHECK (extension_reason ~ '^[a-z][a-z0-9-]{0,63}$'::text),
-    CHECK (num_nonnulls(extended_to, extension_reason) = CASE letter WHEN 'extension'::text THEN 2 ELSE 0 END)
+    CHECK (num_nonnulls(extended_to, extension_reason) = CASE letter WHEN 'extension'::text THEN 2 ELSE 0 END),
+    CHECK (letter = ANY (ARRAY['receipt'::text, 'extension'::text, 'release'::text, 'answer'::text])) NOT VALID
 );
 CREATE INDEX notice_by_due ON ledger.notice USING btree (due_at) WHERE state = 'queued'::text;
 CREATE INDEX notice_unsent ON ledger.notice USING btree ((letter = 'answer'::text), deadline, request) WHERE state = ANY (ARRAY['queued'::text, 'failed'::text]);
@@ -392,7 +394,7 @@ CREATE TABLE ledger.request (
     folded_hashes bytea[],
     -- When wrapped_key was last encrypted with a newer daily key. Null if never.
     rewrapped_at timestamp with time zone,
-    -- The preference signal that caused an opt-out: gpc (Global Privacy Control). Otherwise null.
+    -- The preference signal that caused an opt-out: gpc (Global Privacy Control) or portal. Otherwise null.
     source text,
     assignee text,
     notes bytea[],
@@ -540,6 +542,8 @@ CREATE TABLE ledger.step (
     timeline integer NOT NULL DEFAULT ledger.timeline(),
     -- The encrypted primary keys of the rows that the step found by an address, in hex.
     row_keys text,
+    -- The positions of the collections, records and files that staff left out of the export.
+    excluded_items bigint[],
     PRIMARY KEY (request, queue),
     FOREIGN KEY (request) REFERENCES ledger.request(id),
     CHECK (state = ANY (ARRAY['parked'::text, 'ready'::text, 'leased'::text, 'waiting'::text, 'done'::text])),
@@ -647,6 +651,34 @@ CREATE TABLE ledger.unfinished_migration (
     version integer NOT NULL,
     PRIMARY KEY (version)
 );
+
+CREATE TABLE ledger.verification (
+    -- A keyed hash of the session token. Random in an opt-out, whose row only counts toward a limit.
+    token_hash bytea NOT NULL,
+    purpose text NOT NULL,
+    created_at timestamp with time zone NOT NULL DEFAULT now(),
+    -- A keyed hash of the address without case and tag, or of request.
+    mailbox_hash bytea,
+    -- The export that the visitor asked for. It need not exist.
+    request uuid,
+    -- A keyed hash of the token and the code.
+    code_hash bytea,
+    -- The code, language and any address, encrypted with a daily key. Null after an hour.
+    ciphertext bytea,
+    attempts smallint NOT NULL DEFAULT 0,
+    verified_at timestamp with time zone,
+    -- When a worker can next claim the email. Null once it is sent or discarded.
+    due_at timestamp with time zone,
+    -- Whether the relay deferred this email, which says nothing about the others.
+    deferred boolean NOT NULL DEFAULT false,
+    PRIMARY KEY (token_hash),
+    CHECK (purpose = ANY (ARRAY['submit'::text, 'export'::text, 'opt-out'::text])),
+    CHECK ((request IS NOT NULL) = (purpose = 'export'::text))
+);
+CREATE INDEX verification_by_time ON ledger.verification USING btree (purpose, created_at);
+CREATE INDEX verification_by_mailbox ON ledger.verification USING btree (mailbox_hash, created_at);
+CREATE INDEX verification_by_due ON ledger.verification USING btree (due_at) WHERE due_at IS NOT NULL;
+CREATE INDEX verification_encrypted ON ledger.verification USING btree (created_at) WHERE ciphertext IS NOT NULL;
 
 CREATE TYPE worker.step_result AS (
     request uuid,

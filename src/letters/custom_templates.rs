@@ -13,6 +13,8 @@ use domicile_shared::files::read_bounded;
 use jiff::civil::Date;
 use jiff::fmt::strtime;
 
+use crate::languages::is_language_tag;
+
 /// The language of the default letters, and of templates whose file name has no language tag.
 pub const DEFAULT_LANGUAGE: &str = "en";
 /// The ConfigMap key whose text replaces [`DEFAULT_SIGNATURE`] below the default letters.
@@ -125,16 +127,27 @@ impl CustomTemplates {
             return Ok(());
         }
         let (name, language) = file.split_once('.').unwrap_or((file, DEFAULT_LANGUAGE));
-        let letter = letter_for_name(name).with_context(|| {
+        let placeholders = match name {
+            crate::code::TEMPLATE_NAME => Some(crate::code::placeholders("x", "x")),
+            _ => letter_for_name(name).map(example_placeholders),
+        };
+        let placeholders = placeholders.with_context(|| {
             format!(
-                "unknown template name {name}; valid names are {}",
-                valid_names().join(", ")
+                "unknown template name {name}; valid names are {}, {}",
+                valid_names().join(", "),
+                crate::code::TEMPLATE_NAME
             )
         })?;
         if !is_language_tag(language) {
             bail!("{language} is not a valid language tag; use a tag such as de or pt-BR");
         }
-        render_template(&text, language, &example_placeholders(letter))?;
+        render_template(&text, language, &placeholders)?;
+        let essential = ["code", "link"]
+            .into_iter()
+            .find(|name| placeholders.contains_key(name));
+        if let Some(name) = essential.filter(|name| !text.contains(&format!("{{{name}}}"))) {
+            bail!("add the placeholder {{{name}}}, without which the recipient cannot continue");
+        }
         self.templates
             .insert((language.to_owned(), name.to_owned()), text);
         Ok(())
@@ -189,6 +202,7 @@ fn name_suffixes(letter: Letter) -> &'static [&'static str] {
             "-exempt",
             "-other",
         ],
+        Letter::Release => &[""],
         Letter::Answer => &[
             "-deletion",
             "-access",
@@ -196,15 +210,17 @@ fn name_suffixes(letter: Letter) -> &'static [&'static str] {
             "-opt-out",
             "-nobody-found",
             "-expired",
+            "-released",
         ],
     }
 }
 
 /// The start of each letter's template names: `receipt` is the acknowledgment, `refusal` the denial
 /// notice and `answer` the final response.
-const BASE_NAMES: [(&str, Letter); 4] = [
+const BASE_NAMES: [(&str, Letter); 5] = [
     ("receipt", Letter::Receipt),
     ("extension", Letter::Extension),
+    ("release", Letter::Release),
     ("refusal", Letter::Refusal),
     ("answer", Letter::Answer),
 ];
@@ -227,17 +243,6 @@ fn letter_for_name(name: &str) -> Option<Letter> {
     found.map(|(_, letter)| *letter)
 }
 
-/// Accepts language tags such as `de`, `pt-BR` and `zh-Hant`.
-fn is_language_tag(tag: &str) -> bool {
-    let (language, subtag) = tag
-        .split_once('-')
-        .map_or((tag, None), |(l, p)| (l, Some(p)));
-    let subtag = subtag.is_none_or(|subtag| {
-        matches!(subtag.len(), 2 | 4) && subtag.bytes().all(|b| b.is_ascii_alphabetic())
-    });
-    subtag && matches!(language.len(), 2 | 3) && language.bytes().all(|b| b.is_ascii_lowercase())
-}
-
 /// Returns every placeholder of `letter` with an example value, to validate templates.
 pub(super) fn example_placeholders(letter: Letter) -> Placeholders {
     let (text, day) = (
@@ -250,6 +255,13 @@ pub(super) fn example_placeholders(letter: Letter) -> Placeholders {
         Letter::Refusal => &[
             ("complaint-pages", &text),
             ("section", &text),
+            ("unverified", &text),
+        ],
+        Letter::Release => &[
+            ("available-until", &day),
+            ("complaint-pages", &text),
+            ("link", &text),
+            ("omitted", &text),
             ("unverified", &text),
         ],
         Letter::Answer => &[

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use domicile_api::rights_targets::OptOutPurpose;
 use domicile_requests::actions::Letter;
-use domicile_requests::model::PrivacyRequestKind;
+use domicile_requests::model::{PrivacyRequestKind, RequestState};
 use domicile_requests::outcome::{Conclusion, Disposition, Limitation, Outcome, Residue};
 use domicile_requests::view::RequestView;
 use jiff::Timestamp;
@@ -34,6 +34,52 @@ pub(crate) fn draft(
     }
     let copies_until = outcome.residue.until().map(|until| local_date(view, until));
     let (template, result) = describe_result(view, &outcome, copies_until)?;
+    let mut draft = draft_with_caveats(view, &outcome, result, now);
+    draft
+        .template_names
+        .extend(template.map(|name| format!("answer-{name}")));
+    draft
+        .placeholders
+        .insert("copies-until", copies_until.map(PlaceholderValue::Date));
+    Some(draft)
+}
+
+/// Drafts the letter that links to an export. It is the response in the legal sense, so it has the
+/// caveats and remedies of the closed request. Returns `None` if no export is ready.
+pub(crate) fn draft_release(
+    view: &RequestView,
+    portal_url: &str,
+    now: Timestamp,
+) -> Option<LetterDraft> {
+    // The export expires in the course of the following day.
+    let last_day = local_date(view, view.fetch_by?).yesterday().ok()?;
+    let link = format!("{portal_url}/exports/{}", view.id);
+    let result = format!(
+        "Your copy is ready. You can download it until {} at:\n\n{link}\n\nTo protect your data, that page sends a code to this address.",
+        format_long_date(last_day)
+    );
+    let mut closed = view.clone();
+    closed.state = RequestState::Closed;
+    let mut draft = draft_with_caveats(view, &closed.outcome(), result, now);
+    draft.letter = Letter::Release;
+    draft.template_names.push("release".to_owned());
+    draft
+        .placeholders
+        .retain(|name, _| !["copies-remain", "kept"].contains(name));
+    draft.placeholders.extend([
+        ("available-until", Some(PlaceholderValue::Date(last_day))),
+        ("link", Some(PlaceholderValue::Text(link))),
+    ]);
+    Some(draft)
+}
+
+/// Follows the paragraph `result` with what the outcome lacks, and with the data subject's remedies.
+fn draft_with_caveats(
+    view: &RequestView,
+    outcome: &Outcome,
+    result: String,
+    now: Timestamp,
+) -> LetterDraft {
     let kept = join(
         BTreeSet::from_iter(outcome.retained.iter().map(describe_retention)),
         "; ",
@@ -67,11 +113,10 @@ pub(crate) fn draft(
         paragraphs.push(remedies::complaint_sentence(&view.regimes));
     }
     let complaint_pages = remedies::complaint_pages(view).filter(|_| is_adverse);
-    Some(LetterDraft {
+    LetterDraft {
         letter: Letter::Answer,
-
         text: default_text(view, &paragraphs.join("\n\n")),
-        template_names: Vec::from_iter(template.map(|name| format!("answer-{name}"))),
+        template_names: Vec::new(),
         placeholders: build_placeholders(
             view,
             now,
@@ -80,14 +125,13 @@ pub(crate) fn draft(
                     "complaint-pages",
                     complaint_pages.map(PlaceholderValue::Text),
                 ),
-                ("copies-until", copies_until.map(PlaceholderValue::Date)),
                 ("copies-remain", residue.map(PlaceholderValue::Text)),
                 ("kept", kept.map(PlaceholderValue::Text)),
                 ("omitted", omitted.map(PlaceholderValue::Text)),
                 ("unverified", unverified.map(PlaceholderValue::Text)),
             ],
         ),
-    })
+    }
 }
 
 fn join(parts: impl IntoIterator<Item: Into<String>>, separator: &str) -> Option<String> {
@@ -157,6 +201,12 @@ fn describe_result(
             });
             ("deletion", format!("We have deleted {data}{limit}.{}", residue.unwrap_or_default()))
         }
+        (Fulfilled, Access) if view.released_at().is_some() => (
+            "released",
+            "We made a copy of your personal data available for download. We have now closed your request and deleted that copy. If you \
+             did not receive it, please reply to this message."
+                .to_owned(),
+        ),
         // A download by the company's own application also closes the request.
         (Fulfilled, Access) => (
             "access",

@@ -7,16 +7,20 @@
 //! claims more than the recorded evidence of the erasure or export shows.
 //!
 //! - `caveats`: the sentences about retained data, and skipped or unverified work
+//! - [`code`]: the email with a code for the portal, which belongs to no request
 //! - `custom_templates`: a privacy team's own texts
 //! - [`dates`]: deadlines in the time zone of their law
 //! - `final_response`: the result of a closed request
+//! - `languages`: language tags
 //! - `opt_outs`: the wording for the purposes of an opt-out
 //! - `remedies`: the paragraphs on how to appeal and where to complain
 
 mod caveats;
+pub mod code;
 mod custom_templates;
 pub mod dates;
 mod final_response;
+mod languages;
 mod opt_outs;
 mod remedies;
 
@@ -31,6 +35,7 @@ use jiff::civil::Date;
 
 use crate::dates::DeadlineContext;
 pub use custom_templates::{CustomTemplates, DEFAULT_LANGUAGE, PlaceholderValue, Placeholders};
+pub use languages::{is_language_tag, negotiate_language};
 
 /// Marks where the user must write a reason that is not stored with the request.
 const REASON_PLACEHOLDER: &str = "[state the reason]";
@@ -139,7 +144,17 @@ impl LetterDraft {
 /// Returns the letters that can be sent in the request's current state.
 #[must_use]
 pub fn available_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
-    let mut drafts = build_drafts(view, now);
+    qualify_template_names(view, build_drafts(view, now))
+}
+
+/// Returns the letter that links to a ready export in the portal at `portal_url`.
+#[must_use]
+pub fn release_draft(view: &RequestView, portal_url: &str, now: Timestamp) -> Option<LetterDraft> {
+    let draft = final_response::draft_release(view, portal_url, now)?;
+    qualify_template_names(view, vec![draft]).pop()
+}
+
+fn qualify_template_names(view: &RequestView, mut drafts: Vec<LetterDraft>) -> Vec<LetterDraft> {
     for name in drafts
         .iter_mut()
         .flat_map(|draft| &mut draft.template_names)

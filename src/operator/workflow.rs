@@ -21,6 +21,7 @@
 //! - `shared_keys`: extends the key planners to the keys of all Kubernetes clusters
 //! - `key_pins`: makes the ledger of a multi-cluster store refuse superseded keys
 //! - `desk`: checks the desk's Secrets and plans the rotation of its cookie keys
+//! - `portal`: validates the portal's settings
 //! - `referenced_secrets`: the user-provided Secrets that the spec references
 //! - `rules_file`, `effective_rules`: the rules that targets take from ConfigMaps
 //! - `store_copies`: the targets in which account lookups run too
@@ -60,6 +61,7 @@ pub mod metrics;
 pub mod observe;
 mod orphaned_bindings;
 pub mod plan;
+mod portal;
 pub mod referenced_secrets;
 pub mod report;
 pub mod rule_checks;

@@ -49,6 +49,16 @@ pub enum RequestAction {
     Supersede,
     /// Records a download of the export. Must be applied before any export data is sent.
     Fetch,
+    /// Leaves items out of one part of an export, and restores others. Too late once it is released.
+    Exclude {
+        queue: i32,
+        excluded: Vec<i64>,
+        restored: Vec<i64>,
+    },
+    /// Emails the data subject a link to the export. Too late if the request has no recipient.
+    Release,
+    /// Ends the data subject's access to a released export.
+    RevokeRelease,
     /// Records that a letter was sent to the data subject. Also allowed on closed requests.
     Letter { letter: Letter },
     /// Records that an emailed letter was not delivered. Too late if no worker has tried to send it.
@@ -63,6 +73,8 @@ pub enum Letter {
     Receipt,
     /// Announces a deadline extension.
     Extension,
+    /// Links to the export in the portal. Only workers send it.
+    Release,
     /// Announces that the request is refused.
     Refusal,
     /// Reports the outcome of the request.
@@ -70,13 +82,20 @@ pub enum Letter {
 }
 
 impl Letter {
-    pub const ALL: [Self; 4] = [Self::Receipt, Self::Extension, Self::Refusal, Self::Answer];
+    pub const ALL: [Self; 5] = [
+        Self::Receipt,
+        Self::Extension,
+        Self::Release,
+        Self::Refusal,
+        Self::Answer,
+    ];
 
     #[must_use]
     pub fn title(self) -> &'static str {
         match self {
             Self::Receipt => "Acknowledgment",
             Self::Extension => "Extension notice",
+            Self::Release => "Download link",
             Self::Refusal => "Denial notice",
             Self::Answer => "Final response",
         }
@@ -88,6 +107,7 @@ impl Letter {
         match self {
             Self::Receipt => "receipt",
             Self::Extension => "extension",
+            Self::Release => "release",
             Self::Refusal | Self::Answer => "answer",
         }
     }

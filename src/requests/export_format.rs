@@ -96,10 +96,10 @@ impl FrameDecoder {
         }))
     }
 
-    /// Returns whether all input has been consumed, so that no partial frame remains.
+    /// Returns the number of bytes that no returned frame has covered.
     #[must_use]
-    pub fn is_at_frame_boundary(&self) -> bool {
-        self.position == self.buffer.len()
+    pub fn unread_bytes(&self) -> usize {
+        self.buffer.len() - self.position
     }
 }
 
@@ -152,7 +152,7 @@ mod tests {
                     decoded.push(frame);
                 }
             }
-            prop_assert!(decoder.is_at_frame_boundary());
+            prop_assert_eq!(decoder.unread_bytes(), 0);
             prop_assert_eq!(decoded, frames);
         }
 

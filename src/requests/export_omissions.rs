@@ -67,6 +67,9 @@ impl fmt::Display for ExportOmission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.name {
             Some(name) => write!(f, "{name} ({}): ", self.target)?,
+            None if matches!(self.cause, OmissionCause::Partial { .. }) => {
+                write!(f, "The data in {}: ", self.target)?
+            }
             None => write!(f, "All data in {}: ", self.target)?,
         }
         match &self.cause {
@@ -164,6 +167,10 @@ pub(crate) fn list_export_omissions(steps: &[StepView]) -> Vec<ExportOmission> {
         for table in &evidence.partly_exported_tables().unwrap_or_default() {
             let reason = "records that may belong to another person are excluded".to_owned();
             add(Some(table), OmissionCause::Partial { reason });
+        }
+        if evidence.excluded_in_review() == Some(true) {
+            let reason = "we left out records or files to protect the rights of others".to_owned();
+            add(None, OmissionCause::Partial { reason });
         }
         for (collection, identifiers) in &evidence.missing_identifiers().unwrap_or_default() {
             let reason = match shared.iter().find(|name| identifiers.contains(name)) {

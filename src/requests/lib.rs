@@ -21,6 +21,7 @@ pub mod model;
 pub mod notices;
 pub mod operations;
 pub mod outcome;
+pub mod portal;
 pub mod resolution;
 pub mod view;
 pub mod workflow_file;

@@ -273,14 +273,23 @@ pub struct SubmissionOptions {
     /// The address to which workers email the letters. The ledger receives it encrypted.
     #[serde(skip)]
     pub recipient: Option<crate::notices::Recipient>,
+    /// The language of the letters, if the data subject chose one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub language: Option<String>,
+    /// Whether the requester entered a code that was emailed to the data subject's address.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub mailbox_verified: bool,
 }
 
-/// The preference signal that caused an opt-out.
+/// The origin of an opt-out that is not verified, and gets no letters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OptOutSource {
     /// Global Privacy Control.
     Gpc,
+    /// The portal's form. API clients cannot claim this.
+    #[serde(skip_deserializing)]
+    Portal,
 }
 
 impl SubmissionOptions {

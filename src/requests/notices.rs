@@ -24,7 +24,13 @@ pub fn format_message_id(request_id: Uuid, letter: Letter, domain: &str) -> Stri
 pub fn parse_message_id(text: &str) -> Option<(Uuid, Letter)> {
     let (local_part, _) = text.trim().trim_start_matches('<').split_once('@')?;
     let (request_id, name) = local_part.split_once('.')?;
-    let mut letters = [Letter::Receipt, Letter::Extension, Letter::Answer].into_iter();
+    let mut letters = [
+        Letter::Receipt,
+        Letter::Extension,
+        Letter::Release,
+        Letter::Answer,
+    ]
+    .into_iter();
     request_id
         .parse()
         .ok()
@@ -77,7 +83,7 @@ impl fmt::Debug for Recipient {
 /// The delivery status of one letter.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct NoticeView {
-    /// `receipt`, `extension` or `answer`, which also stands for a denial notice.
+    /// `receipt`, `extension`, `release` or `answer`, which also stands for a denial notice.
     pub letter: String,
     pub state: NoticeState,
     /// Why the latest attempt failed.

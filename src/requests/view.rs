@@ -6,7 +6,10 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use crate::evidence::{Evidence, RetirementReason, TaskResult};
-use crate::model::{Channel, FinalOutcome, Omission, PrivacyRequestKind, RequestState};
+use crate::model::{
+    Channel, FinalOutcome, Omission, OptOutSource, PrivacyRequestKind, RequestState,
+};
+use crate::notices::{NoticeState, NoticeView};
 use crate::operations::{Operation, WaitingFor};
 
 /// A request as the gateway and the desk show it. Contains no identifiers.
@@ -41,7 +44,7 @@ pub struct RequestView {
     pub closed_at: Option<Timestamp>,
     /// The letters that are sent by email, oldest first. Empty if staff send the letters.
     #[serde(default)]
-    pub notices: Vec<crate::notices::NoticeView>,
+    pub notices: Vec<NoticeView>,
     #[serde(default)]
     pub appeal: AppealLinks,
     /// Set if a user closed or refused the request.
@@ -63,7 +66,9 @@ pub struct RequestView {
     #[serde(default)]
     pub purposes: Vec<OptOutPurpose>,
     #[serde(default)]
-    pub source: Option<crate::model::OptOutSource>,
+    source: Option<OptOutSource>,
+    #[serde(default)]
+    portal_opt_out: bool,
     /// What staff must carry out while the request is in review, or carried out before they closed it.
     #[serde(default)]
     pub manual_work: Option<ManualWork>,
@@ -76,6 +81,27 @@ impl RequestView {
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
         self.extended_to.unwrap_or(self.answer_by)
+    }
+
+    #[must_use]
+    pub fn source(&self) -> Option<OptOutSource> {
+        let portal = self.portal_opt_out.then_some(OptOutSource::Portal);
+        portal.or(self.source)
+    }
+
+    /// Returns the letter that links to the export, unless it has failed or staff have revoked it.
+    #[must_use]
+    pub fn release(&self) -> Option<&NoticeView> {
+        self.notices.iter().find(|notice| {
+            notice.letter == "release"
+                && !matches!(notice.state, NoticeState::Failed | NoticeState::Canceled)
+        })
+    }
+
+    /// Returns when the relay accepted the letter that links to the export. This is the response.
+    #[must_use]
+    pub fn released_at(&self) -> Option<Timestamp> {
+        self.release()?.accepted_at
     }
 
     #[must_use]

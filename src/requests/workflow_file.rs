@@ -97,6 +97,8 @@ pub struct Workflow {
     pub resolve_copies: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mail: Option<Mail>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub portal: Option<crate::portal::Portal>,
     /// The connection parameters of the ledger.
     pub ledger: StoreDatabase,
     pub targets: Vec<Target>,

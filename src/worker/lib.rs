@@ -406,6 +406,7 @@ impl Worker {
             metrics: self.metrics.clone(),
             stop: stop.clone(),
         };
+        tasks.spawn(mail_loop.clone().run_codes());
         tasks.spawn(mail_loop.run());
         tasks.spawn(maintenance::run_maintenance(
             ledger.clone(),

@@ -4,9 +4,11 @@
 //! A letter is recorded as sent only after the relay has accepted it, so a crash or a lost reply
 //! causes a duplicate with the same `Message-ID`, and never a loss.
 //!
+//! - `codes`: a second loop, for the portal's codes
 //! - `message`: turns a letter into an email
 //! - `relay`: the SMTP client
 
+mod codes;
 mod message;
 mod relay;
 
@@ -39,6 +41,7 @@ const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration:
 const MAX_BATCH_DURATION: Duration = Duration::from_secs(20);
 const RECORD_TIMEOUT: Duration = Duration::from_secs(40);
 
+#[derive(Clone)]
 pub struct MailLoop {
     pub region: String,
     /// The directory with the relay's URL and CA.
@@ -94,6 +97,23 @@ impl MailLoop {
         Ok(results.iter().any(|r| r.state != NoticeState::Queued))
     }
 
+    fn load_composer<'a>(&self, mail: &'a Mail) -> anyhow::Result<Composer<'a>> {
+        Ok(Composer {
+            from: mail
+                .from
+                .parse()
+                .context("spec.mail.from is not an email address")?,
+            language: mail.language.as_deref().unwrap_or(DEFAULT_LANGUAGE),
+            templates: CustomTemplates::load(&self.letters_dir),
+            portal_url: self
+                .workflow
+                .borrow()
+                .portal
+                .as_ref()
+                .map(|portal| portal.url.clone()),
+        })
+    }
+
     /// Appends a result for each attempted letter. The others are claimed again when their lease
     /// expires. Fails if the settings or the connection prevent all further letters.
     async fn send_batch(
@@ -103,21 +123,13 @@ impl MailLoop {
         results: &mut Vec<NoticeResult>,
     ) -> anyhow::Result<()> {
         let started_at = Instant::now();
-        let templates = CustomTemplates::load(&self.letters_dir);
+        let composer = self.load_composer(mail)?;
         // An email cannot be recalled, so the default text must not replace an approved one.
         ensure!(
-            templates.errors.is_empty(),
+            composer.templates.errors.is_empty(),
             "the templates in spec.desk.lettersFrom are invalid: {}",
-            templates.errors.join(" ")
+            composer.templates.errors.join(" ")
         );
-        let composer = Composer {
-            from: mail
-                .from
-                .parse()
-                .context("spec.mail.from is not an email address")?,
-            language: mail.language.as_deref().unwrap_or(DEFAULT_LANGUAGE),
-            templates,
-        };
         let mut relay = Relay::load(&self.relay_dir, mail)?;
         for notice in notices {
             if self.stop.is_cancelled() || started_at.elapsed() > MAX_BATCH_DURATION {

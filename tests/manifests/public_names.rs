@@ -19,7 +19,7 @@ const GOLDEN_FILE: &str = "tests/manifests/released/public-names.txt";
 const RECORD_ENV_VAR: &str = "DOMICILE_RECORD_NAMES";
 
 /// Subcommands that pods run, which `help` does not list.
-const HIDDEN_COMMANDS: [&str; 10] = [
+const HIDDEN_COMMANDS: [&str; 11] = [
     "archive",
     "drill-client",
     "gateway",
@@ -27,6 +27,7 @@ const HIDDEN_COMMANDS: [&str; 10] = [
     "instance",
     "operator",
     "pooler",
+    "portal",
     "restore",
     "watchdog",
     "worker",
@@ -189,6 +190,7 @@ fn add_metrics(names: &mut Names) {
             "domicile_instance_",
             "domicile_pooler_",
             "rights_",
+            "rights_portal_",
         ];
         let mut stems = prefixes
             .iter()

@@ -13,6 +13,7 @@ mod erasure_latency;
 mod holds;
 mod lookup;
 mod notices;
+pub mod portal;
 mod resolution;
 mod scan;
 mod stack;

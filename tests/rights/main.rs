@@ -19,6 +19,7 @@ mod discovery_corpus;
 mod gateway;
 mod ledger;
 mod mail;
+mod portal;
 mod verification;
 
 use std::time::Duration;

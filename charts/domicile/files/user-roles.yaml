@@ -101,6 +101,22 @@ rules:
   resources: [rightsworkflows/requests]
   verbs: [lookup]
 ---
+# For your own website, if it serves the portal's pages (spec.portal.replicas: 0). The portal that the operator deploys needs no binding.
+# No other role includes this permission. Bind it in the workflow's namespace:
+#   kubectl -n records create rolebinding website-portal --clusterrole=domicile-portal --serviceaccount=web:website
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: domicile-portal
+  labels:
+    app.kubernetes.io/name: domicile
+    app.kubernetes.io/component: user-roles
+rules:
+# A virtual subresource that the gateway checks with SubjectAccessReviews. portal allows the calls under /v1/portal.
+- apiGroups: [domicile.dev]
+  resources: [rightsworkflows/requests]
+  verbs: [portal]
+---
 # The next three roles are for users of a workflow's desk (the web console). They are not bound by default. Bind them in the workflow's
 # namespace, with the user and group names that the desk assigns:
 #   kubectl -n records create rolebinding privacy-team --clusterrole=domicile-desk --group=desk:privacy-team

@@ -98,9 +98,15 @@ impl TestRelay {
         self.wait_for_port(SINK_PORT).await;
     }
 
+    /// Returns the file to which the sink appends each message.
+    #[must_use]
+    pub fn dump_path(&self) -> std::path::PathBuf {
+        self.dir.path().join("messages")
+    }
+
     /// Returns the stored messages with their envelopes, and without soft line breaks.
     pub fn messages(&self) -> Vec<String> {
-        let dump = std::fs::read_to_string(self.dir.path().join("messages")).unwrap_or_default();
+        let dump = std::fs::read_to_string(self.dump_path()).unwrap_or_default();
         let messages = dump.split("X-Client-Addr: ").skip(1);
         messages.map(|message| message.replace("=\n", "")).collect()
     }

@@ -73,7 +73,7 @@ fn required_verb(action_name: &str, permissions: Permissions) -> Option<(&'stati
         "withdraw" | "extend" | "retry" | "close" | "supersede" | "letter" | "bounce" => {
             Some(("update", permissions.update))
         }
-        "hand-over" => Some(("fetch", permissions.fetch)),
+        "hand-over" | "release" | "revoke-release" => Some(("fetch", permissions.fetch)),
         _ => None,
     }
 }
@@ -147,6 +147,14 @@ pub(super) async fn apply_action(
         RequestAction::Supersede => {
             closing_checks::check_replacement(&desk, id, form.replacement.as_deref()).await
         }
+        RequestAction::Release if desk.workflow.portal.is_none() => Err(Box::new(conflict(
+            id,
+            "This workflow has no portal. Download the export and deliver it yourself.",
+        ))),
+        RequestAction::Release if desk.refuses_exports => Err(Box::new(conflict(
+            id,
+            "The residency policy does not permit downloads in the portal's region. Ask the workflow's administrator.",
+        ))),
         // The `close` route also closes a request whose export is ready.
         RequestAction::Close { .. }
             if version.state == RequestState::Ready && form.confirmed.is_none() =>
@@ -217,6 +225,8 @@ fn parse_action(action_name: &str, form: &ActionForm) -> Result<RequestAction, I
         "retry" => RequestAction::Retry,
         "supersede" => RequestAction::Supersede,
         "hand-over" => RequestAction::Close { outcome: None },
+        "release" => RequestAction::Release,
+        "revoke-release" => RequestAction::RevokeRelease,
         "letter" => {
             let letter = form.letter.as_deref().and_then(from_wire_name);
             RequestAction::Letter {

@@ -25,6 +25,7 @@ use crate::dates::DisplayTime;
 use crate::email_status;
 use crate::letters::{
     CustomTemplates, DEFAULT_LANGUAGE, RenderedLetter, available_drafts, find_sent_event,
+    negotiate_language,
 };
 use crate::state::Desk;
 use crate::ui_text::{self, short_reference};
@@ -229,16 +230,11 @@ fn select_language(
 ) -> String {
     let available = templates.languages();
     let preferred = headers.get(header::ACCEPT_LANGUAGE);
-    let preferred = preferred
-        .and_then(|value| value.to_str().ok())
-        .unwrap_or("");
-    let preferred = preferred.split(',').flat_map(|part| {
-        let tag = part.split(';').next().unwrap_or("").trim();
-        // Fall back from a regional tag such as `de-AT` to its base language.
-        [tag, tag.split('-').next().unwrap_or("")]
-    });
-    let requested = requested.into_iter().chain(preferred);
-    let found = requested.into_iter().find(|tag| available.contains(tag));
+    let found = negotiate_language(
+        &available,
+        requested,
+        preferred.and_then(|value| value.to_str().ok()),
+    );
     let first_custom = || {
         available
             .iter()

@@ -187,6 +187,7 @@ pub(super) struct ListRow {
     pub(super) kind: String,
     pub(super) due: DueDate,
     pub(super) closed: Option<ClosedAt>,
+    pub(super) is_released: bool,
     pub(super) status: ui_text::Badge,
     pub(super) progress: String,
     pub(super) on_legal_hold: bool,
@@ -210,8 +211,9 @@ impl ListRow {
             closed: entry.closed_at.map(|at| ClosedAt {
                 at,
                 text: format_timestamp(at),
-                late: at > entry.deadline,
+                late: entry.released_at.unwrap_or(at) > entry.deadline,
             }),
+            is_released: entry.released_at.is_some(),
             status: ui_text::status_badge(entry.state, entry.disposition()),
             progress: describe_progress(entry),
             on_legal_hold: entry.on_legal_hold,

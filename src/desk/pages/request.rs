@@ -15,7 +15,8 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use domicile_ledger::desk::{RequestDetails, TaskKind};
 use domicile_requests::actions::{AuditEvent, Letter};
-use domicile_requests::model::RequestState;
+use domicile_requests::model::{OptOutSource, RequestState};
+use domicile_requests::notices::NoticeState;
 use domicile_requests::operations::WaitingFor;
 use domicile_requests::resolution::ResolutionSummary;
 use domicile_requests::view::{AppealLinks, RequestView, StepState};
@@ -104,8 +105,9 @@ struct RequestPage {
     /// The emails for which the user can record a bounce.
     accepted_emails: Vec<(String, &'static str)>,
     export_expires: Option<DisplayTime>,
+    released_at: Option<DisplayTime>,
     closed_at: Option<DisplayTime>,
-    /// Whether the request was closed after its deadline.
+    /// Whether the request was released or else closed after its deadline.
     late: bool,
     response: Option<ResponseStatus>,
     decided_by: Option<String>,
@@ -284,7 +286,12 @@ async fn load_previous_action(desk: &Desk, id: Uuid, user: &User) -> Option<Prev
 fn pending_task(view: &RequestView) -> Option<TaskKind> {
     match view.state {
         RequestState::AwaitingApproval => Some(TaskKind::Approve),
-        RequestState::Ready => Some(TaskKind::DeliverExport),
+        RequestState::Ready => {
+            let is_released = view
+                .release()
+                .is_some_and(|notice| notice.state != NoticeState::Delayed);
+            (!is_released).then_some(TaskKind::DeliverExport)
+        }
         RequestState::InReview if view.held => None,
         RequestState::InReview if view.kind.is_manual() => Some(TaskKind::ExecuteManually),
         RequestState::InReview => Some(TaskKind::ReviewNoMatch),
@@ -409,10 +416,15 @@ fn build_page(
         }),
         hold_reason: hold_reason(&view),
         received: format_date(context.receipt_date()),
-        channel: view.source.map_or(
-            ui_text::channel_label(view.channel),
-            |_| "Global Privacy Control signal",
-        ),
+        channel: match view.source() {
+            Some(OptOutSource::Gpc) => "Global Privacy Control signal",
+            Some(OptOutSource::Portal) => "Portal, without verification",
+            None if history.iter().any(|event| event.action == "verify-mailbox") => {
+                "Portal, with a verified mailbox"
+            }
+            None => ui_text::channel_label(view.channel),
+        },
+        released_at: view.released_at().map(DisplayTime::from),
         purposes: ui_text::purposes_label(&view.purposes),
         acknowledgment: view
             .acknowledge_by
@@ -420,7 +432,7 @@ fn build_page(
             .map(|deadline| context.acknowledgment_due_date(deadline, now)),
         acknowledged: acknowledged.map(DisplayTime::from),
         export_expires: view.fetch_by.map(DisplayTime::from),
-        late: view.closed_at.is_some_and(|at| at > deadline),
+        late: view.released_at().or(view.closed_at) > Some(deadline),
         closed_at: view.closed_at.map(DisplayTime::from),
         response: response.map(|response| ResponseStatus {
             sent: response.sent_at.map(DisplayTime::from),

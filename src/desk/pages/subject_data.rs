@@ -2,8 +2,7 @@
 //! subject's identifiers and message, and serves the export ZIP that an access request produces.
 //!
 //! The ledger writes each access to the audit log before it returns data. Identifiers appear only
-//! on the requested page. A download does not mark the export as delivered, because the user
-//! reviews it first.
+//! on the requested page. Neither a review nor a download marks the export as delivered.
 
 use std::sync::Arc;
 
@@ -12,14 +11,16 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use domicile_gateway::archive::ArchiveContents;
-use domicile_gateway::archive_stream::stream_archive;
+use domicile_gateway::archive_stream::{LedgerChunkSource, stream_archive};
 use domicile_ledger::case_files::CaseFile;
-use domicile_ledger::data_access::SubjectAccess;
+use domicile_ledger::data_access::{ExportAccess, SubjectAccess};
+use domicile_ledger::desk::RequestDetails;
 use domicile_ledger::encryption::{CryptoError, Keyring};
 use domicile_ledger::retry_while_unavailable;
 use domicile_requests::model::{Identifiers, SubjectMessage};
-use domicile_rules::deadlines::receipt_date;
+use domicile_requests::notices::Recipient;
 use futures::FutureExt as _;
+use tokio::sync::OwnedSemaphorePermit;
 use tracing::warn;
 use uuid::Uuid;
 
@@ -86,15 +87,37 @@ pub(super) async fn download_export(
     let Ok(id) = id.parse::<Uuid>() else {
         return request_not_found();
     };
-    match stream_export(&desk, &user, id).await {
-        Ok(response) => response,
+    match open_export(&desk, &user, id, ExportAccess::Download).await {
+        Ok(export) => {
+            stream_archive(
+                export.contents,
+                export.chunks,
+                export.permit,
+                Arc::default(),
+            )
+            .0
+        }
         Err(rejection) => *rejection,
     }
 }
 
-/// Records the download in the audit log, and returns a response that decrypts and streams the
-/// export.
-async fn stream_export(desk: &Desk, user: &User, id: Uuid) -> Result<Response, Box<Response>> {
+/// An export that a user may read.
+pub(super) struct OpenExport {
+    pub(super) details: RequestDetails,
+    pub(super) contents: ArchiveContents,
+    pub(super) chunks: LedgerChunkSource,
+    /// The address to which a release would go.
+    pub(super) recipient: Option<Recipient>,
+    pub(super) permit: OwnedSemaphorePermit,
+}
+
+/// Records the access in the audit log, and unwraps the export's key.
+pub(super) async fn open_export(
+    desk: &Desk,
+    user: &User,
+    id: Uuid,
+    access: ExportAccess,
+) -> Result<OpenExport, Box<Response>> {
     if desk.refuses_exports {
         let error = "The residency policy does not permit exports in the region where the desk runs. Ask the workflow administrator to \
                      permit a Region for both Gateway and Export.";
@@ -113,7 +136,7 @@ async fn stream_export(desk: &Desk, user: &User, id: Uuid) -> Result<Response, B
     let actor = audit_events::actor_id(&user.name);
     let (ledger, actor) = (&desk.writer, &*actor);
     let archive =
-        retry_while_unavailable(LEDGER_TIMEOUT, || ledger.access_archive(id, actor)).await;
+        retry_while_unavailable(LEDGER_TIMEOUT, || ledger.access_archive(id, actor, access)).await;
     let archive = archive.map_err(|e| ledger_unavailable(&e))?;
     // The omissions come from `details`, which a lagging standby may have returned from before the
     // export finished.
@@ -127,18 +150,11 @@ async fn stream_export(desk: &Desk, user: &User, id: Uuid) -> Result<Response, B
     let keyring = load_keyring(desk, &format!("/requests/{id}"))?;
     let key = keyring.chunk_key(id, archive.key_epoch, &archive.wrapped_key);
     let key = key.map_err(|error| decryption_failed(id, &error))?;
-    let contents = ArchiveContents {
-        request: id,
-        received_at: details.view.received_at,
-        received_on: receipt_date(
-            &details.view.regimes,
-            details.view.kind,
-            details.view.received_at,
-        ),
-        ready_at: archive.ready_at,
-        parts: archive.parts,
-        omitted: details.view.export_omissions(),
-    };
+    let recipient = archive.recipient.as_ref().and_then(|ciphertext| {
+        keyring
+            .decrypt_recipient(id, archive.key_epoch, &archive.wrapped_key, ciphertext)
+            .ok()
+    });
     let ledger = desk.writer.clone();
     let fetch = move |queue, first_chunk| {
         let ledger = ledger.clone();
@@ -151,8 +167,13 @@ async fn stream_export(desk: &Desk, user: &User, id: Uuid) -> Result<Response, B
         }
         .boxed()
     };
-    let (response, _) = stream_archive(contents, key, Box::new(fetch), permit);
-    Ok(response)
+    Ok(OpenExport {
+        contents: ArchiveContents::new(&details.view, archive),
+        chunks: LedgerChunkSource::new(key, Box::new(fetch)),
+        details,
+        recipient,
+        permit,
+    })
 }
 
 /// Loads the workflow's encryption keys. On failure, returns an error page that links to
@@ -174,7 +195,7 @@ fn decryption_failed(id: Uuid, error: &CryptoError) -> Box<Response> {
     data_unavailable(id, &error, StatusCode::SERVICE_UNAVAILABLE)
 }
 
-fn data_unavailable(id: Uuid, message: &str, status: StatusCode) -> Box<Response> {
+pub(super) fn data_unavailable(id: Uuid, message: &str, status: StatusCode) -> Box<Response> {
     let notice = Notice::new("Data unavailable").paragraph(message);
     let link = format!("/requests/{id}");
     Box::new(notice.link(link, "Back to the request").respond(status))

@@ -5,6 +5,7 @@
 //! The request is closed only after the client has received the whole archive, so an interrupted
 //! download can be retried.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Path, Request as HttpRequest, State};
@@ -15,14 +16,14 @@ use uuid::Uuid;
 
 use super::{SharedGateway, apply_action, parse_request_id, request_not_found, with_ledger};
 use crate::archive::ArchiveContents;
-use crate::archive_stream::stream_archive;
+use crate::archive_stream::{LedgerChunkSource, stream_archive};
 use crate::auth::{Caller, Verb};
 use crate::limits::RequestLimiter;
 use crate::problem::{Problem, ProblemKind};
 use domicile_ledger::log_fields::record_request_id;
+use domicile_ledger::{ExportArchive, Ledger, LedgerError};
 use domicile_requests::actions::RequestAction;
 use domicile_requests::model::{PrivacyRequestKind, RequestState};
-use domicile_rules::deadlines::receipt_date;
 
 /// Maximum number of concurrent archive downloads per gateway. Each takes a blocking thread and a
 /// few MiB of memory.
@@ -31,8 +32,9 @@ pub const MAX_CONCURRENT_DOWNLOADS: usize = 4;
 /// Download the export archive of an access request.
 ///
 /// Returns a ZIP file with the data that the targets hold on the data subject, in human-readable (`index.html`) and machine-readable
-/// form. The request must be in state `ready`. The archive can be downloaded only once: after a complete download, the gateway closes the
-/// request and deletes the archive. An interrupted download can be retried.
+/// form. The request must be in state `ready`. This operation is for integrations that deliver exports themselves: a complete download counts
+/// as the response to the data subject, closes the request and deletes the archive. An interrupted download can be retried. To have
+/// Domicile deliver the export, review it at the desk and release it instead.
 #[utoipa::path(
     get, path = "/v1/requests/{id}/archive", tag = "requests", operation_id = "fetchArchive",
     params(("id" = Uuid, Path, description = "The request ID")),
@@ -52,13 +54,7 @@ pub async fn fetch(
 ) -> Result<Response, Problem> {
     let caller = gateway.admit(&request, Verb::Fetch).await?;
     RequestLimiter::reject_large_body(&request)?;
-    if gateway.refuses_exports {
-        return Err(Problem::new(
-            ProblemKind::ExportNotPermitted,
-            "failed to serve the export archive: the residency policy does not permit Export in the gateway's region. Ask the workflow's \
-             administrator to permit a Region for both Gateway and Export",
-        ));
-    }
+    check_export_permitted(&gateway)?;
     let id = parse_request_id(&id)?;
     let view = with_ledger(&gateway.settings, |ledger| async move {
         ledger.get_request(id).await
@@ -96,40 +92,18 @@ pub async fn fetch(
              access request",
         )
     })?;
-    let key = gateway
-        .settings
-        .keyring()
-        .chunk_key(id, archive.key_epoch, &archive.wrapped_key)
-        .map_err(|reason| {
-            tracing::error!(error = %reason, "failed to open the export archive");
-            Problem::new(
-                ProblemKind::Internal,
-                format!("failed to open the export archive: {reason}"),
-            )
-        })?;
-
-    let contents = ArchiveContents {
-        request: id,
-        received_at: view.received_at,
-        received_on: receipt_date(&view.regimes, view.kind, view.received_at),
-        ready_at: archive.ready_at,
-        parts: archive.parts,
-        omitted: view.export_omissions(),
-    };
-    let settings = gateway.settings.clone();
-    let fetch = move |queue, first| {
-        let settings = settings.clone();
-        async move {
-            let chunks = with_ledger(&settings, |ledger| async move {
-                ledger.read_chunks(id, queue, first).await
-            });
-            chunks
-                .await
-                .map_err(|problem| anyhow::Error::msg(problem.detail))
-        }
-        .boxed()
-    };
-    let (response, delivered) = stream_archive(contents, key, Box::new(fetch), permit);
+    let chunks = open_chunks(
+        &gateway,
+        id,
+        &archive,
+        move |ledger, queue, first| async move { ledger.read_chunks(id, queue, first).await },
+    )?;
+    let (response, delivered) = stream_archive(
+        ArchiveContents::new(&view, archive),
+        chunks,
+        permit,
+        Arc::default(),
+    );
     let close_on_delivery = async move {
         if delivered.await.is_ok() {
             close_delivered_request(&gateway, id, &caller).await;
@@ -137,6 +111,49 @@ pub async fn fetch(
     };
     tokio::spawn(close_on_delivery.in_current_span());
     Ok(response)
+}
+
+pub(super) fn check_export_permitted(gateway: &SharedGateway) -> Result<(), Problem> {
+    if gateway.refuses_exports {
+        return Err(Problem::new(
+            ProblemKind::ExportNotPermitted,
+            "failed to serve the export archive: the residency policy does not permit Export in the gateway's region. Ask the workflow's \
+             administrator to permit a Region for both Gateway and Export",
+        ));
+    }
+    Ok(())
+}
+
+/// Unwraps the key of an export. `read` fetches the chunks of a queue from a given number on.
+pub(super) fn open_chunks<F>(
+    gateway: &SharedGateway,
+    id: Uuid,
+    archive: &ExportArchive,
+    read: impl Fn(Ledger, i32, i32) -> F + Copy + Send + Sync + 'static,
+) -> Result<LedgerChunkSource, Problem>
+where
+    F: Future<Output = Result<Vec<(i32, Vec<u8>)>, LedgerError>> + Send + 'static,
+{
+    let settings = gateway.settings.clone();
+    let key = settings
+        .keyring()
+        .chunk_key(id, archive.key_epoch, &archive.wrapped_key);
+    let key = key.map_err(|reason| {
+        tracing::error!(error = %reason, "failed to open the export archive");
+        Problem::new(
+            ProblemKind::Internal,
+            format!("failed to open the export archive: {reason}"),
+        )
+    })?;
+    let fetch = move |queue, first| {
+        let settings = settings.clone();
+        async move {
+            let chunks = with_ledger(&settings, |ledger| read(ledger, queue, first)).await;
+            chunks.map_err(|problem| anyhow::Error::msg(problem.detail))
+        }
+        .boxed()
+    };
+    Ok(LedgerChunkSource::new(key, Box::new(fetch)))
 }
 
 /// Closes the request after the caller has received the archive.

@@ -39,6 +39,7 @@ const COMMON_ERRORS: [(&str, &str); 3] = [
         (name = "requests", description = "Privacy requests from data subjects"),
         (name = "opt-outs", description = "The list of data subjects who have opted out or were erased"),
         (name = "holds", description = "Legal holds, which suspend the erasure of a data subject"),
+        (name = "portal", description = "Calls on behalf of anonymous visitors of the portal or of your own website"),
         (name = "targets", description = "Systems in which personal data is erased or exported"),
     ),
 )]

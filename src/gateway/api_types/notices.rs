@@ -12,7 +12,8 @@ use crate::validate::wire_name;
 #[serde(rename_all = "camelCase")]
 #[schema(as = Notice)]
 pub struct Notice {
-    /// The letter: `receipt` (acknowledgment), `extension` (extension notice) or `answer` (final response or denial notice).
+    /// The letter: `receipt` (acknowledgment), `extension` (extension notice), `release` (link to the export) or `answer` (final response
+    /// or denial notice).
     #[schema(example = "receipt")]
     pub letter: String,
     /// The state: `queued`, `delayed` (queued for more than four hours), `accepted` (by the SMTP relay), `failed` (you must send the letter

@@ -51,7 +51,7 @@ pub struct Request {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub purposes: Vec<String>,
-    /// `gpc` if an opt-out came from a Global Privacy Control signal.
+    /// `gpc` if an opt-out came from a Global Privacy Control signal, or `portal` if an unverified visitor submitted it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
     pub source: Option<String>,
@@ -82,6 +82,10 @@ pub struct Request {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime, required = false)]
     pub fetch_by: Option<Timestamp>,
+    /// When the relay accepted the letter that links to the export. The deadline no longer runs from then on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime, required = false)]
+    pub released_at: Option<Timestamp>,
     /// When the request finished.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime, required = false)]
@@ -195,6 +199,7 @@ impl Request {
             extended_to: None,
             extension_reason: None,
             fetch_by: None,
+            released_at: None,
             closed_at: None,
             outcome: None,
             manual_work: None,
@@ -216,13 +221,14 @@ impl From<RequestView> for Request {
         Self {
             held_up,
             outcome: view.state.is_terminal().then(|| view.outcome().into()),
+            source: view.source().map(wire_name),
+            released_at: view.released_at(),
             manual_work: view.manual_work.map(ManualWork::from),
             id: view.id,
             kind: wire_name(view.kind),
             state: wire_name(view.state),
             waiting_for: view.waiting_for.map(wire_name),
             purposes: view.purposes.iter().map(wire_name).collect(),
-            source: view.source.map(wire_name),
             regimes: view.regimes,
             channel: wire_name(view.channel),
             received_at: view.received_at,

@@ -48,6 +48,7 @@ fn build_input(targets: &[(&str, Vec<Frame>)]) -> (ArchiveContents, InMemoryChun
             chunk_count: i32::try_from(chunks.len()).unwrap(),
             exported_at: timestamp("2027-01-02T10:00:00Z"),
             evidence: Evidence::default(),
+            excluded: Default::default(),
         });
         source.0.insert(-queue, chunks);
     }
@@ -186,4 +187,61 @@ fn fails_on_truncated_or_missing_chunks() {
     assert!(write_archive(Vec::new(), &contents, &mut source).is_err());
     contents.parts[0].chunk_count += 2;
     assert!(write_archive(Vec::new(), &contents, &mut source).is_err());
+}
+
+/// Pages through a part, and returns each item's position and name.
+fn review_items(chunks: &mut InMemoryChunks, part: &ArchivePart) -> BTreeMap<i64, String> {
+    let (mut items, mut next) = (BTreeMap::new(), Some(review::Cursor::default()));
+    while let Some(cursor) = next {
+        let page = review::read_page(chunks, part, cursor).unwrap();
+        items.extend(page.items.into_iter().map(|(position, item)| match item {
+            review::Item::Collection(name) | review::Item::File { name, .. } => (position, name),
+            review::Item::Record(record) => (position, record["name"].as_str().unwrap().to_owned()),
+        }));
+        next = page.next;
+    }
+    items
+}
+
+proptest::proptest! {
+    #![proptest_config(proptest::test_runner::Config::with_cases(32))]
+
+    /// Each group is a file, or a collection with that many records.
+    #[test]
+    fn archive_omits_exactly_what_the_review_left_out(
+        groups in proptest::collection::vec(proptest::option::of(0..150_usize), 1..5),
+        padding in 0..1_500_usize,
+        stride in 2..9_usize,
+    ) {
+        // The names of the items, each with that of its group.
+        let (mut frames, mut names) = (Vec::new(), Vec::new());
+        for (n, records) in groups.into_iter().enumerate() {
+            let group = format!("group-{n}-");
+            names.push((group.clone(), group.clone()));
+            match records {
+                None => frames.extend([Frame::File(group.clone()), Frame::Bytes(group.repeat(padding / 8).into())]),
+                Some(_) => frames.push(Frame::Collection(group.clone())),
+            }
+            for m in 0..records.unwrap_or(0) {
+                let name = format!("record-{n}-{m}-");
+                frames.push(Frame::Record(json!({"name": name, "padding": " ".repeat(padding)}).to_string().into()));
+                names.push((name, group.clone()));
+            }
+        }
+        let (mut contents, mut chunks) = build_input(&[("shop", frames)]);
+        let items = review_items(&mut chunks, &contents.parts[0]);
+        assert!(items.values().eq(names.iter().map(|(name, _)| name)));
+
+        let excluded = BTreeMap::from_iter(items.into_iter().skip(padding % 2).step_by(stride));
+        contents.parts[0].excluded = excluded.keys().copied().collect();
+        let zip = write_archive(Vec::new(), &contents, &mut chunks).unwrap();
+        let (mut zip, mut text) = (zip::ZipArchive::new(io::Cursor::new(zip)).unwrap(), String::new());
+        for index in 0..zip.len() {
+            zip.by_index(index).unwrap().read_to_string(&mut text).unwrap();
+        }
+        for (name, group) in names {
+            let is_excluded = excluded.values().any(|other| [&name, &group].contains(&other));
+            assert_eq!(text.contains(&name), !is_excluded, "{name}");
+        }
+    }
 }

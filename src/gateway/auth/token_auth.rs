@@ -22,6 +22,7 @@ use super::{Caller, StaffPermissions, Verb};
 use crate::metrics::Metrics;
 use crate::problem::{Problem, ProblemKind};
 use domicile_api::GROUP;
+use domicile_api::names::rights as names;
 
 /// Timeout for all API server calls that review one token and verb.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(3);
@@ -190,7 +191,16 @@ impl Reviewer {
         };
         let is_allowed = |verb: Verb| self.client.is_allowed(user.clone(), verb.name());
         let mut caller = Caller::service(format!("user/{name}"));
-        if !is_allowed(verb).await? {
+        // The operator cannot grant a verb that it lacks, and this one gives no more than a visitor has.
+        let scope = self.client.scope();
+        let is_portal = verb == Verb::Portal
+            && name
+                == format!(
+                    "system:serviceaccount:{}:{}",
+                    scope.namespace,
+                    names::portal(&scope.workflow)
+                );
+        if !is_portal && !is_allowed(verb).await? {
             return Ok(AccessDecision::Denied(caller));
         }
         // Cached together with the verb, so that an API server outage cannot make staff pass for a
@@ -206,7 +216,8 @@ impl Reviewer {
 
 /// Returns the rate limiting key for an address. IPv6 addresses are grouped by /64, because a
 /// single host can own a whole /64.
-fn rate_limit_key(address: IpAddr) -> IpAddr {
+#[must_use]
+pub fn rate_limit_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() & !u128::from(u64::MAX)).into(),
         v4 @ IpAddr::V4(_) => v4,

@@ -11,11 +11,18 @@ use uuid::Uuid;
 use zeroize::Zeroizing;
 
 use super::{CryptoError, Keyring, RELOAD_INTERVAL, associated_data, decrypt, encrypt};
+use crate::KeyedHash;
 
 /// The length of a date such as `2026-12-05`.
 const DATE_LEN: usize = 10;
 
 impl Keyring {
+    /// Hashes a portal session's token, code or mailbox. The first part names which.
+    pub(crate) fn hash_for_verification(&self, parts: &[&str]) -> KeyedHash {
+        let keys = self.keys(RELOAD_INTERVAL);
+        keys.digest("verification", parts.iter().copied())
+    }
+
     /// Encrypts a token with today's key. Fails if there is no such key.
     pub fn encrypt_token(&self, purpose: &str, plaintext: &[u8]) -> Result<Vec<u8>, CryptoError> {
         let today = Timestamp::now().to_zoned(TimeZone::UTC).date();

@@ -25,8 +25,12 @@ BEGIN
         WHEN 'close' THEN ledger.close_manually(request_id, actor, details ->> 'outcome')
         WHEN 'supersede' THEN ledger.supersede(request_id, actor)
         WHEN 'fetch' THEN ledger.check_download(request_id)
+        WHEN 'exclude' THEN ledger.exclude_items(request_id, details)
+        WHEN 'release' THEN ledger.release_export(request_id)
+        WHEN 'revoke-release' THEN ledger.revoke_release(request_id)
         WHEN 'bounce' THEN ledger.record_bounce(request_id, details ->> 'letter')
-        WHEN 'letter' THEN ledger.record_letter(request_id, details ->> 'letter')
+        -- Only a worker sends the letter that releases an export.
+        WHEN 'letter' THEN CASE details ->> 'letter' WHEN 'release' THEN 'too-late' ELSE ledger.record_letter(request_id, details ->> 'letter') END
     END;
     IF result IS NULL THEN
         RAISE EXCEPTION 'unknown action for a request' USING ERRCODE = 'DR007';
@@ -367,8 +371,8 @@ BEGIN
     UPDATE ledger.closed
     SET decision = jsonb_strip_nulls(jsonb_build_object('by', actor, 'at', now(), 'outcome', outcome, 'manual_work', manual_work)),
         -- Delivering the export meets the deadline, even if the closing letter follows later.
-        responded_at = CASE WHEN current_state = 'ready' AND EXISTS (
-            SELECT FROM ledger.audit_entry e WHERE e.request = request_id AND e.entry::jsonb ->> 'act' = 'fetch') THEN now() END
+        responded_at = coalesce(responded_at, CASE WHEN current_state = 'ready' AND EXISTS (
+            SELECT FROM ledger.audit_entry e WHERE e.request = request_id AND e.entry::jsonb ->> 'act' IN ('fetch', 'download')) THEN now() END)
     WHERE id = request_id;
     RETURN 'changed';
 END

@@ -15,11 +15,12 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp SET TimeZone = 'UTC' AS $$
 $$;
 
 -- Returns the audit entries with an ID above `after_entry` (0 for all) in which a user changed a request. Assignments,
--- notes, downloads (`fetch`) and data accesses (`look`) are not changes.
+-- notes, reviews, downloads and data accesses (`look`) are not changes.
 CREATE OR REPLACE FUNCTION ledger.request_changes(request_id uuid, after_entry bigint) RETURNS TABLE (id bigint, entry jsonb)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT e.id, e.entry::jsonb FROM ledger.audit_entry e
-    WHERE e.request = request_id AND e.id > after_entry AND e.entry::jsonb ->> 'act' NOT IN ('assign', 'note', 'fetch', 'look')
+    WHERE e.request = request_id AND e.id > after_entry
+        AND e.entry::jsonb ->> 'act' NOT IN ('assign', 'note', 'review', 'fetch', 'download', 'finish-download', 'look')
         -- Workers log the emails that they send under this name.
         AND e.entry::jsonb ->> 'by' IS DISTINCT FROM 'Domicile'
 $$;

@@ -36,6 +36,7 @@ COMMENT ON COLUMN ledger.legal_hold.awaits_decision IS 'True from the release un
 COMMENT ON COLUMN ledger.notice.deadline IS 'When the data subject must have the letter.';
 COMMENT ON COLUMN ledger.notice.due_at IS 'When a worker can next claim the letter: the end of a lease or a delay.';
 COMMENT ON COLUMN ledger.notice.accepted_at IS 'When the SMTP relay accepted the letter. Stays set after a bounce.';
+COMMENT ON COLUMN ledger.notice.language IS 'In an acknowledgment: the language that the data subject chose for all letters, if any.';
 COMMENT ON COLUMN ledger.notice.extended_to IS 'The deadline that takes effect if the relay accepts this extension notice in time.';
 COMMENT ON COLUMN ledger.omission.accepted IS 'The justification: a reason code, and free text in because. Null if not accepted.';
 COMMENT ON COLUMN ledger.purged_count.received IS 'The hour in which the requests were received.';
@@ -68,7 +69,7 @@ COMMENT ON COLUMN ledger.request.candidates IS 'The encrypted list, possibly emp
 COMMENT ON COLUMN ledger.request.selected_accounts IS 'The 1-based positions of the candidates that belong to the data subject. Null if undecided.';
 COMMENT ON COLUMN ledger.request.folded_hashes IS 'Search hashes without separators and leading zeros, for matching holds. Null if none differs.';
 COMMENT ON COLUMN ledger.request.rewrapped_at IS 'When wrapped_key was last encrypted with a newer daily key. Null if never.';
-COMMENT ON COLUMN ledger.request.source IS 'The preference signal that caused an opt-out: gpc (Global Privacy Control). Otherwise null.';
+COMMENT ON COLUMN ledger.request.source IS 'The preference signal that caused an opt-out: gpc (Global Privacy Control) or portal. Otherwise null.';
 COMMENT ON COLUMN ledger.request.last_note_hash IS 'A keyed hash of the latest of the encrypted notes, which identifies a repeated call.';
 COMMENT ON COLUMN ledger.request.correction IS 'The encrypted corrected values. Null until staff enter them. correction_hash identifies a repeat.';
 COMMENT ON COLUMN ledger.request.recipient IS 'The encrypted address to which workers email the letters. Null if staff send them.';
@@ -90,6 +91,7 @@ COMMENT ON COLUMN ledger.step.section IS 'For the outcome excepted: the legal pr
 COMMENT ON COLUMN ledger.step.erasure IS 'The evidence so far of an unfinished erasure. Null if no attempt has left any.';
 COMMENT ON COLUMN ledger.step.rules IS 'The target.rules under which the step finished. Null for staff, lookups and workers of earlier releases.';
 COMMENT ON COLUMN ledger.step.timeline IS 'The PostgreSQL timeline when the step was last queued or claimed. Negated if before schema version 7.';
+COMMENT ON COLUMN ledger.step.excluded_items IS 'The positions of the collections, records and files that staff left out of the export.';
 COMMENT ON COLUMN ledger.step.row_keys IS 'The encrypted primary keys of the rows that the step found by an address, in hex.';
 COMMENT ON COLUMN ledger.subject_index.shared IS 'Whether the identifier also matched an account of another person.';
 COMMENT ON COLUMN ledger.suppression.hash IS 'The search hash of one identifier of the request.';
@@ -123,3 +125,10 @@ COMMENT ON COLUMN ledger.content_scan.checkpoint IS 'Encrypted, because it holds
 COMMENT ON COLUMN ledger.content_scan.result IS 'The final progress of the last finished scan.';
 COMMENT ON COLUMN ledger.scan_finding.fingerprint IS 'A keyed hash of the set of rows.';
 COMMENT ON COLUMN ledger.scan_finding.row_keys IS 'Encrypted with a key that is derived from the hash key.';
+COMMENT ON COLUMN ledger.verification.token_hash IS 'A keyed hash of the session token. Random in an opt-out, whose row only counts toward a limit.';
+COMMENT ON COLUMN ledger.verification.mailbox_hash IS 'A keyed hash of the address without case and tag, or of request.';
+COMMENT ON COLUMN ledger.verification.request IS 'The export that the visitor asked for. It need not exist.';
+COMMENT ON COLUMN ledger.verification.code_hash IS 'A keyed hash of the token and the code.';
+COMMENT ON COLUMN ledger.verification.ciphertext IS 'The code, language and any address, encrypted with a daily key. Null after an hour.';
+COMMENT ON COLUMN ledger.verification.due_at IS 'When a worker can next claim the email. Null once it is sent or discarded.';
+COMMENT ON COLUMN ledger.verification.deferred IS 'Whether the relay deferred this email, which says nothing about the others.';

@@ -330,6 +330,25 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     FROM worker.claim_steps(target_name, region, 'export', worker_name, /* max_rows */ 1, seconds, /* digest */ NULL)
 $$;
 
+-- For version 36, whose workers cannot write the letter `release`.
+CREATE OR REPLACE FUNCTION worker.claim_notices(max_rows integer)
+RETURNS TABLE (letter text, request_view jsonb, claimed_at timestamptz, epoch date, wrapped_key bytea, recipient bytea)
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT * FROM worker.claim_letters(max_rows, with_releases => false)
+$$;
+
+-- For versions 11, 22 and 36, which would serve the items that staff left out, and therefore get no such export.
+CREATE OR REPLACE FUNCTION gateway.archive(request_id uuid) RETURNS TABLE (epoch date, wrapped_key bytea, ready_at timestamptz, parts jsonb)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT * FROM gateway.read_export(request_id) stored WHERE NOT stored.parts @? '$[*].excluded[*]'
+$$;
+
+-- For versions 22 and 36: gateway.archive in exchange for a ticket.
+CREATE OR REPLACE FUNCTION desk.archive(ticket bigint) RETURNS TABLE (epoch date, wrapped_key bytea, ready_at timestamptz, parts jsonb)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT * FROM gateway.archive(ledger.ticket_request(ticket, 'fetch'))
+$$;
+
 -- For version 36: leases up to `max_rows` steps of an operation at a target for `seconds`, earliest deadline first.
 CREATE OR REPLACE FUNCTION worker.claim_operation(
     target_name text, region text, operation text, worker_name text, max_rows integer, seconds double precision)

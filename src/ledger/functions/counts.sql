@@ -24,6 +24,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET m
         UNION ALL
         SELECT (SELECT c.epoch FROM ledger.contact c WHERE c.epoch > e.epoch ORDER BY c.epoch LIMIT 1)
         FROM contact_epochs e WHERE e.epoch IS NOT NULL),
+    -- A released export is no longer due.
+    released AS MATERIALIZED (SELECT r.id FROM ledger.request r WHERE r.state = 'ready' AND ledger.release_time(r.id) IS NOT NULL),
     -- The subqueries compute each time once, instead of for each row.
     requests AS (
         SELECT r.state, count(*) AS n, min(r.deadline) AS nearest,
@@ -31,8 +33,11 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET m
                count(*) FILTER (WHERE r.deadline < (SELECT now() + interval '1 day')) AS day,
                count(*) FILTER (WHERE r.deadline < (SELECT now() + interval '7 days')) AS week,
                count(*) FILTER (WHERE r.deadline < (SELECT now() + interval '30 days')) AS month
-        -- The condition is always true, and lets the query use the index request_by_deadline.
-        FROM ledger.request r WHERE r.state <> '' GROUP BY r.state),
+        -- The conditions let the query use the index request_by_deadline.
+        FROM (SELECT state, deadline FROM ledger.request WHERE state <> 'ready'
+              UNION ALL
+              SELECT state, CASE WHEN id NOT IN (SELECT id FROM released) THEN deadline END FROM ledger.request WHERE state = 'ready') r
+        GROUP BY r.state),
     steps AS (
         SELECT s.queue,
                count(*) FILTER (WHERE s.state = 'parked') AS parked,
@@ -64,7 +69,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET m
             'within_day', r.day, 'within_week', r.week, 'within_month', r.month))) FROM requests r), '[]'),
         'others', coalesce((SELECT jsonb_agg(jsonb_build_object(
             'kind', o.kind, 'state', o.state, 'count', o.n, 'overdue', o.overdue) ORDER BY o.kind, o.state)
-            FROM (SELECT r.kind, r.state, count(*) AS n, count(*) FILTER (WHERE r.deadline < now()) AS overdue
+            FROM (SELECT r.kind, r.state, count(*) AS n, count(*) FILTER (WHERE r.deadline < now() AND r.id NOT IN (SELECT id FROM released)) AS overdue
                   FROM ledger.request r WHERE r.kind <> 'deletion' GROUP BY 1, 2) o), '[]'),
         'ended', ledger.count_recently_closed(),
         'steps', coalesce((SELECT jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
@@ -109,6 +114,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off SET j
     SELECT count(*) FROM (
         SELECT FROM unnest(states) AS s (state) CROSS JOIN LATERAL (
             SELECT FROM ledger.request r WHERE r.state = s.state AND r.deadline >= due_from AND r.deadline < due_before
+                AND ledger.is_still_due(r.id, s.state, due_before)
             ORDER BY r.deadline, r.id LIMIT max_count) per_state
         LIMIT max_count) capped
 $$;

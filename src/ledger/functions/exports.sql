@@ -56,28 +56,27 @@ BEGIN
 END
 $$;
 
--- Closes up to `max_rows` requests whose export was not delivered in time, and returns their number.
+-- Closes up to `max_rows` requests whose export has expired, and returns their number. Those that the data subject has
+-- downloaded are fulfilled.
 CREATE OR REPLACE FUNCTION worker.expire_exports(max_rows integer) RETURNS integer
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-DECLARE expired uuid[];
+DECLARE due uuid[];
 BEGIN
     PERFORM ledger.require_quorum_commit();
-    SELECT array_agg(due.id) INTO expired FROM (
-        SELECT r.id FROM ledger.request r WHERE r.state = 'ready' AND ledger.export_expiry(r) < now()
-        LIMIT max_rows FOR UPDATE SKIP LOCKED) due;
-    IF expired IS NULL THEN
-        RETURN 0;
-    END IF;
-    PERFORM ledger.close_requests(expired, 'expired');
-    RETURN cardinality(expired);
+    due := ARRAY(SELECT r.id FROM ledger.request r WHERE r.state = 'ready' AND ledger.export_expiry(r) < now() LIMIT max_rows FOR UPDATE SKIP LOCKED);
+    PERFORM ledger.close_requests(grouped.ids, grouped.final_state) FROM (
+        SELECT CASE WHEN ledger.is_downloaded(id) THEN 'closed' ELSE 'expired' END, array_agg(id) FROM unnest(due) id GROUP BY 1) grouped (final_state, ids);
+    RETURN cardinality(due);
 END
 $$;
 
 -- Returns when a request's export expires, or null if none is ready: a week after the deadline, or a week after it
--- became ready if that was later. By then, staff have been alerted that the request is overdue.
+-- became ready if that was later. By then, staff have been alerted that the request is overdue. A release leaves the
+-- data subject at least 14 days.
 CREATE OR REPLACE FUNCTION ledger.export_expiry(r ledger.request) RETURNS timestamptz
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT CASE WHEN r.state = 'ready' THEN greatest(r.ready_at, r.deadline) + interval '7 days' END
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+    SELECT CASE WHEN r.state = 'ready' THEN greatest(greatest(r.ready_at, r.deadline) + interval '7 days', (
+        SELECT greatest(n.queued_at, n.accepted_at) + interval '14 days' FROM ledger.notice n WHERE n.request = r.id AND n.letter = 'release')) END
 $$;
 
 -- Locks a request and checks that its export can be downloaded. Returns an action's result: changed (allowed; the
@@ -93,30 +92,32 @@ BEGIN
 END
 $$;
 
--- Logs the download of an export. Returns a ticket for desk.archive, or null if no export is available.
+-- Logs the download of an export. Returns a ticket for desk.read_export, or null if no export is available.
 CREATE OR REPLACE FUNCTION desk.log_download(request_id uuid, actor text) RETURNS bigint
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN ledger.check_download(request_id) = 'changed' THEN ledger.append_audit_entry(request_id, actor, '{"act": "fetch"}') END
 $$;
 
 -- Returns what is needed to read a finished export: the wrapped request key and, in `parts`, each target's queue ID
--- (`lane`) and chunk count (`pieces`), except for skipped targets. Returns no row unless it is ready and unexpired.
-CREATE OR REPLACE FUNCTION gateway.archive(request_id uuid) RETURNS TABLE (epoch date, wrapped_key bytea, ready_at timestamptz, parts jsonb)
+-- (`lane`), chunk count (`pieces`) and `excluded` items, except for skipped targets. Returns no row unless it is ready
+-- and unexpired.
+CREATE OR REPLACE FUNCTION gateway.read_export(request_id uuid) RETURNS TABLE (epoch date, wrapped_key bytea, ready_at timestamptz, parts jsonb)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT r.epoch, r.wrapped_key, r.ready_at,
            (SELECT jsonb_agg(jsonb_build_object(
-                'target', q.target, 'lane', s.queue, 'evidence', s.evidence, 'exported_at', s.finished_at,
+                'target', q.target, 'lane', s.queue, 'evidence', s.evidence, 'exported_at', s.finished_at, 'excluded', coalesce(s.excluded_items, '{}'),
                 'pieces', (SELECT count(*) FROM ledger.export_chunk c WHERE c.request = s.request AND c.queue = s.queue))
                 ORDER BY q.target, s.queue)
             FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue WHERE s.request = r.id AND s.outcome IN ('exported', 'attested'))
     FROM ledger.request r WHERE r.id = request_id AND r.state = 'ready' AND ledger.export_expiry(r) >= now()
 $$;
 
--- Exchanges a ticket of desk.log_download for an export's wrapped key and, in `parts`, each target's queue, evidence
--- and chunk count. Returns no row if the ticket is uncommitted or over a minute old, or the export is gone.
-CREATE OR REPLACE FUNCTION desk.archive(ticket bigint) RETURNS TABLE (epoch date, wrapped_key bytea, ready_at timestamptz, parts jsonb)
+-- Exchanges a ticket of desk.log_download or desk.log_review for the result of gateway.read_export, and the encrypted
+-- `recipient`. Returns no row if the ticket is uncommitted or over a minute old, or the export is gone.
+CREATE OR REPLACE FUNCTION desk.read_export(ticket bigint) RETURNS TABLE (epoch date, wrapped_key bytea, ready_at timestamptz, parts jsonb, recipient bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT * FROM gateway.archive(ledger.ticket_request(ticket, 'fetch'))
+    SELECT stored.*, r.recipient FROM ledger.request r CROSS JOIN LATERAL gateway.read_export(r.id) stored
+    WHERE r.id = coalesce(ledger.ticket_request(ticket, 'fetch'), ledger.ticket_request(ticket, 'review'))
 $$;
 
 -- Returns up to `max_rows` chunks of a finished export, starting at `first_number`.
@@ -129,10 +130,10 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 $$;
 
 -- Returns up to `max_rows` chunks of a finished export, starting at `first_number`. A download can outlast its ticket,
--- so this requires only that the request has a committed audit entry for a download (`fetch`).
+-- so this requires only that the request has a committed audit entry for a download (`fetch`) or a review.
 CREATE OR REPLACE FUNCTION desk.export_chunks(request_id uuid, queue_id integer, first_number integer, max_rows integer) RETURNS TABLE (number integer, ciphertext bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM gateway.export_chunks(request_id, queue_id, first_number, max_rows)
-    WHERE EXISTS (SELECT FROM ledger.audit_entry e WHERE e.request = request_id AND e.entry::jsonb ->> 'act' = 'fetch'
+    WHERE EXISTS (SELECT FROM ledger.audit_entry e WHERE e.request = request_id AND e.entry::jsonb ->> 'act' IN ('fetch', 'review')
                       AND e.transaction IS DISTINCT FROM pg_current_xact_id_if_assigned())
 $$;

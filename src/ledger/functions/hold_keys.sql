@@ -1,8 +1,9 @@
 -- Keeps the ciphertexts and hashes of legal holds usable as keys change.
 
 -- Returns a page, in ID order, of the keys to rewrap because an earlier day's key wraps them: those of active holds,
--- their open deletion requests and closed cases. `fingerprint` identifies the worker's hash key. If that is the current
--- one, holds that were hashed under another are also returned, and only they have `spellings`, to be hashed again.
+-- their open deletion requests, closed cases and released exports. `fingerprint` identifies the worker's hash key. If
+-- that is the current one, holds that were hashed under another are also returned, and only they have `spellings`, to
+-- be hashed again.
 CREATE OR REPLACE FUNCTION worker.outdated_hold_keys(fingerprint bytea, today date, after_id uuid, max_rows integer)
 RETURNS TABLE (id uuid, epoch date, wrapped_key bytea, spellings bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
@@ -12,6 +13,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         FROM ledger.legal_hold h WHERE h.released_at IS NULL
         UNION ALL
         SELECT c.id, c.epoch, c.wrapped_key, NULL FROM ledger.closed_case c WHERE c.epoch < today AND c.expires_at > now()
+        UNION ALL
+        SELECT r.id, r.epoch, r.wrapped_key, NULL FROM ledger.request r WHERE r.state = 'ready' AND ledger.is_released(r.id)
         UNION ALL
         SELECT r.id, r.epoch, r.wrapped_key, NULL
         FROM unnest(ledger.matching_requests(ARRAY(SELECT unnest(h.hashes) FROM ledger.legal_hold h WHERE h.released_at IS NULL))) matched (id)

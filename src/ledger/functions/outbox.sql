@@ -13,9 +13,9 @@ BEGIN
     WITH mailed AS (
         UPDATE ledger.request r SET recipient = decode(given.option ->> 'recipient', 'hex')
         FROM unnest(request_ids, options) AS given (id, option) WHERE r.id = ANY (ARRAY[given.id]) AND given.option ? 'recipient'
-        RETURNING r.id, coalesce(r.acknowledge_by, r.answer_by) AS deadline)
-    INSERT INTO ledger.notice (request, letter, deadline, due_at)
-    SELECT m.id, 'receipt', m.deadline, now() + interval '30 seconds' FROM mailed m;
+        RETURNING r.id, coalesce(r.acknowledge_by, r.answer_by) AS deadline, given.option ->> 'language' AS language)
+    INSERT INTO ledger.notice (request, letter, deadline, due_at, language)
+    SELECT m.id, 'receipt', m.deadline, now() + interval '30 seconds', m.language FROM mailed m;
 END
 $$;
 
@@ -82,10 +82,10 @@ $$;
 
 -- Leases up to `max_rows` due letters for two minutes. Returns each with its encrypted recipient, which is null if it
 -- has expired or its key is lost. `request_view` is the request, with the extension that the letter announces, or the
--- encrypted explanation of a denial.
+-- encrypted explanation of a denial, and any `language`. Workers that do not know the letter `release` skip it.
 --
 -- A claim waits for the quorum, so that no email reports a change that a failover can undo.
-CREATE OR REPLACE FUNCTION worker.claim_notices(max_rows integer)
+CREATE OR REPLACE FUNCTION worker.claim_letters(max_rows integer, with_releases boolean)
 RETURNS TABLE (letter text, request_view jsonb, claimed_at timestamptz, epoch date, wrapped_key bytea, recipient bytea)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -94,13 +94,14 @@ BEGIN
     RETURN QUERY
     WITH
     due AS MATERIALIZED (
-        SELECT n.request, n.letter FROM ledger.notice n WHERE n.state = 'queued' AND n.due_at <= now()
+        SELECT n.request, n.letter FROM ledger.notice n WHERE n.state = 'queued' AND n.due_at <= now() AND (with_releases OR n.letter <> 'release')
         ORDER BY n.due_at LIMIT max_rows FOR UPDATE SKIP LOCKED),
     claimed AS (
         UPDATE ledger.notice n SET due_at = now() + interval '2 minutes', attempts = n.attempts + 1
         FROM due d WHERE n.request = ANY (ARRAY[d.request]) AND n.letter = d.letter RETURNING n.*)
     SELECT n.letter,
            gateway.view(n.request) || jsonb_strip_nulls(jsonb_build_object('extended_to', n.extended_to, 'extension_reason', n.extension_reason,
+               'language', (SELECT receipt.language FROM ledger.notice receipt WHERE receipt.request = n.request AND receipt.letter = 'receipt'),
                'explanation', (SELECT jsonb_build_array(denial.epoch, encode(denial.wrapped_key, 'hex'), encode(denial.explanation, 'hex')) FROM ledger.closed_case denial
                                WHERE denial.id = n.request AND denial.explanation IS NOT NULL AND denial.expires_at > now()))),
            now(), address.epoch, address.wrapped_key, address.recipient
@@ -117,7 +118,8 @@ $$;
 
 -- Records the new `state` of claimed letters: accepted (by the relay, with the sent `content`), failed, or queued
 -- (retry with backoff). The first two are audited, and repeating them changes nothing. An acceptance counts even if the
--- lease has expired or the letter was canceled meanwhile, because the email has left.
+-- lease has expired or the letter was canceled meanwhile, because the email has left. Only a canceled `release` stays
+-- canceled, because its acceptance would undo the revocation.
 CREATE OR REPLACE FUNCTION worker.finish_notices(results jsonb) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET TimeZone = 'UTC'
 SET enable_seqscan = off SET enable_bitmapscan = off AS $$
@@ -136,7 +138,7 @@ BEGIN
             accepted_at = CASE result.state WHEN 'accepted' THEN now() END,
             due_at = now() + least(interval '5 seconds' * 2 ^ least(n.attempts, 10), interval '15 minutes')
         WHERE n.request = result.request AND n.letter = result.letter
-            AND CASE result.state WHEN 'accepted' THEN n.accepted_at IS NULL ELSE n.state = 'queued' END
+            AND CASE WHEN result.state = 'accepted' AND n.letter <> 'release' THEN n.accepted_at IS NULL ELSE n.state = 'queued' END
         RETURNING n.* INTO updated;
         CONTINUE WHEN NOT FOUND OR updated.state = 'queued';
         letter_name := coalesce((SELECT 'refusal' FROM ledger.closed c
@@ -189,7 +191,7 @@ BEGIN
     WHERE n.request = request_id AND n.letter = letter_name;
     -- Undo what this email recorded. A different time stems from a letter or an export that staff have delivered.
     UPDATE ledger.request SET acknowledged_at = NULL WHERE id = request_id AND letter_name = 'receipt' AND acknowledged_at = sent.accepted_at;
-    UPDATE ledger.closed SET responded_at = NULL WHERE id = request_id AND letter_name = 'answer' AND responded_at = sent.accepted_at;
+    UPDATE ledger.closed SET responded_at = NULL WHERE id = request_id AND letter_name IN ('release', 'answer') AND responded_at = sent.accepted_at;
     RETURN 'changed';
 END
 $$;
@@ -208,7 +210,7 @@ BEGIN
     RETURN (SELECT jsonb_agg(jsonb_build_object(
                 'letter', n.letter, 'failure', n.failure, 'reply_code', n.reply_code, 'accepted_at', n.accepted_at,
                 'state', CASE WHEN n.state = 'queued' AND n.queued_at < ledger.notice_delay_cutoff() THEN 'delayed' ELSE n.state END)
-                ORDER BY array_position('{receipt,extension,answer}', n.letter))
+                ORDER BY array_position('{receipt,extension,release,answer}', n.letter))
             FROM ledger.notice n WHERE n.request = request_id);
 END
 $$;
@@ -230,6 +232,8 @@ BEGIN
             AND (n.deadline, n.request) > (after_time, after_id) AND (n.state = 'failed' OR n.queued_at < delayed_before)
             AND CASE n.letter
                 WHEN 'answer' THEN n.queued_at > expired_before
+                -- Its task is the delivery of the export.
+                WHEN 'release' THEN false
                 -- A request has only one task, so an unsent receipt hides the extension notice.
                 WHEN 'extension' THEN (SELECT receipt.state FROM ledger.notice receipt WHERE receipt.request = n.request AND receipt.letter = 'receipt')
                     IN ('accepted', 'canceled')

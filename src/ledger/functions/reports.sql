@@ -21,7 +21,7 @@ DECLARE
         secondaries,shards,counted,after,keys,messages,documents,records,files,versions,unfinishedUploads,tombstones,bytes,lockedVersions,
         lockedUntil,softDeletedUntil,oplogDays,residue,disk,binaryLogs,mayStayInFreeSpaceOf,earlierDeletion,attestedBy,exceptedBy,by,at}'::text[];
     -- The evidence keys that can make an outcome less than complete. A test in src/requests/evidence checks the list.
-    limiting CONSTANT text[] := '{retained,attestation,notSearchedBy,notRead,leftToRetention,sharedIdentifiers,sharedRowsKeptIn,withheld,unreadableTables,partlyExportedTables}'::text[];
+    limiting CONSTANT text[] := '{retained,attestation,notSearchedBy,notRead,leftToRetention,sharedIdentifiers,sharedRowsKeptIn,withheld,unreadableTables,partlyExportedTables,excludedInReview}'::text[];
     -- This expression decompresses the value once.
     steps jsonb := all_steps #> '{}';
     has_retired boolean := steps @> '[{"outcome": {"outcome": "retired"}}]';
@@ -141,7 +141,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         UNION ALL
         SELECT date_trunc('hour', r.received_at, 'UTC'), CASE r.kind WHEN 'opt-out' THEN ledger.opt_out_category(r.purposes) ELSE r.kind END,
                CASE WHEN r.id IN (SELECT a.request FROM ledger.appeal a) THEN '{appeals}' ELSE r.regimes END,
-               NULL, NULL, NULL, NULL, NULL, NULL, NULL, r.deadline < now(), 1,
+               NULL, NULL, NULL, NULL, NULL, NULL, NULL, ledger.is_late(r.id, r.state, r.deadline), 1,
                date_trunc('hour', now(), 'UTC'), r.extended_to IS NOT NULL
         FROM ledger.request r
         WHERE r.received_at >= (SELECT s.begins FROM span s) AND r.received_at < (SELECT s.ends FROM span s))
@@ -168,7 +168,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         'appeal_of', (SELECT a.original FROM ledger.appeal a WHERE a.request = formatted.id))) ORDER BY formatted.id), '[]') FROM (
         SELECT r.id, jsonb_build_object(
             'id', r.id, 'kind', r.kind, 'regimes', to_jsonb(r.regimes), 'channel', r.channel, 'received_at', r.received_at,
-            'deadline', r.deadline, 'extension_reason', r.extension_reason, 'answer', 'open', 'late', r.deadline < now(),
+            'deadline', r.deadline, 'extension_reason', r.extension_reason, 'answer', 'open', 'late', ledger.is_late(r.id, r.state, r.deadline),
             'systems', (SELECT coalesce(jsonb_agg(q.target ORDER BY q.target), '[]')
                         FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue
                         WHERE s.request = r.id AND s.outcome NOT IN ('retired', 'excepted') AND q.operation <> 'resolve')) AS entry

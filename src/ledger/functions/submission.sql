@@ -157,7 +157,8 @@ END
 $$;
 
 -- Completes the submission of new requests: links appeals to their originals, indexes further spellings, adds opt-outs
--- to the suppression list, and queues acknowledgments. `options` has an object or null for each of `request_ids`.
+-- to the suppression list, logs verified mailboxes and queues acknowledgments. `options` has an object or null for each
+-- of `request_ids`.
 CREATE OR REPLACE FUNCTION ledger.apply_options(request_ids uuid[], options jsonb[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -169,6 +170,8 @@ BEGIN
     FROM unnest(request_ids, options) AS submission (id, option), jsonb_array_elements_text(submission.option -> 'spellings') AS hash
     WHERE decode(hash, 'hex') <> ALL (ARRAY(SELECT indexed.search_hash FROM ledger.subject_index indexed WHERE indexed.request = submission.id));
     PERFORM ledger.suppress_opt_outs(request_ids);
+    PERFORM ledger.append_audit_entry(submission.id, 'Domicile', '{"act": "verify-mailbox"}')
+    FROM unnest(request_ids, options) AS submission (id, option) WHERE submission.option ? 'mailboxVerified';
     PERFORM ledger.queue_acknowledgments(request_ids, options);
 END
 $$;

@@ -3,7 +3,7 @@
 --   `approve`       verify the data subject's identity, or review an exception
 --   `nobody-found`  review a request for which no target had a match
 --   `carry-out`     execute a correction or an opt-out
---   `hand-over`     deliver a finished export
+--   `hand-over`     deliver or release a finished export
 --   `file-again`    resubmit the request with an identifier that a target needs
 --   `acknowledge`   send the acknowledgment that a law requires; `deadline` is the acknowledgment's
 --   `respond`       send the final response to a closed request
@@ -62,7 +62,11 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
     FROM (VALUES ('approve', 'awaiting-approval'), ('hand-over', 'ready')) mapping (task, state)
     CROSS JOIN LATERAL (
         SELECT r.id, r.deadline FROM ledger.request r
-        WHERE r.state = mapping.state AND (r.deadline, r.id) > (after_time, after_id) ORDER BY r.deadline, r.id LIMIT max_rows) due
+        WHERE r.state = mapping.state AND (r.deadline, r.id) > (after_time, after_id)
+            AND (mapping.state <> 'ready' OR NOT EXISTS (
+                SELECT FROM ledger.notice n WHERE n.request = r.id AND n.letter = 'release'
+                    AND (n.state = 'accepted' OR n.state = 'queued' AND n.queued_at >= ledger.notice_delay_cutoff()) OFFSET 0))
+        ORDER BY r.deadline, r.id LIMIT max_rows) due
     WHERE mapping.task = ANY (task_kinds)
     UNION ALL
     SELECT mapping.task, due.id, due.deadline

@@ -3,7 +3,8 @@
 -- time, and the ID, of the previous page's last row.
 
 -- Returns an open or closed request with its steps and evidence, or null if it does not exist. `held` means blocked by
--- an omission, not by a legal hold. `fetch_by` is when the export expires, and `notices` are the emails.
+-- an omission, not by a legal hold. `fetch_by` is when the export expires, and `notices` are the emails. Earlier
+-- releases reject the source `portal`, which is therefore `portal_opt_out`.
 CREATE OR REPLACE FUNCTION gateway.view(request_id uuid) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_strip_nulls(jsonb_build_object(
@@ -12,7 +13,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         'extended_to', r.extended_to, 'extension_reason', r.extension_reason, 'fetch_by', ledger.export_expiry(r),
         'extension_notice_at', ledger.extension_notice_time(r.id),
         'assignee', r.assignee, 'note_count', cardinality(r.notes),
-        'waiting_for', ledger.waiting_for(r), 'purposes', ledger.purposes_of(r.kind, r.purposes), 'source', r.source,
+        'waiting_for', ledger.waiting_for(r), 'purposes', ledger.purposes_of(r.kind, r.purposes), 'source', nullif(r.source, 'portal'),
+        'portal_opt_out', nullif(r.source = 'portal', false),
         'appeal', ledger.appeal_view(r.id), 'manual_work', CASE r.state WHEN 'in-review' THEN ledger.manual_work(r) END,
         'notices', CASE WHEN r.recipient IS NOT NULL THEN ledger.format_notices(r.id) END,
         'held', CASE WHEN r.blocked_by_omission THEN true END))
@@ -28,13 +30,14 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         'extended_to', c.extended_to, 'extension_reason', c.extension_reason, 'closed_at', c.closed_at,
         'notices', ledger.format_notices(c.id),
         'appeal', ledger.appeal_view(c.id), 'manual_work', c.decision -> 'manual_work',
-        'purposes', ledger.purposes_of(c.kind, c.purposes), 'source', c.source, 'decision', c.decision))
+        'purposes', ledger.purposes_of(c.kind, c.purposes), 'source', nullif(c.source, 'portal'),
+        'portal_opt_out', nullif(c.source = 'portal', false), 'decision', c.decision))
         || jsonb_build_object('steps', ledger.rename_new_outcomes(c.steps))
     FROM ledger.closed c WHERE c.id = request_id
 $$;
 
 -- Returns gateway.view of a request (null if it does not exist), plus what the desk's request page needs:
---   deeds       the last 50 audit entries, except data accesses (`look`) and notes, with the `content` of sent letters
+--   deeds       the last 50 audit entries, except data accesses (`look`, `review`) and notes, with the `content` of sent letters
 --   last_entry  the ID of the last audit entry that changed the request, or 0, for optimistic concurrency control
 --   response    the status of the final response, if the request is closed and requires one
 -- `has_denial_notes` and `original_has_notes` tell whether notes remain from its denial, or from the appealed one.
@@ -44,7 +47,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         'deeds', coalesce((SELECT jsonb_agg(recent.entry::jsonb || jsonb_build_object('content', recent.content) ORDER BY recent.id DESC) FROM (
             SELECT r.id, r.entry, (SELECT to_jsonb(letter) FROM ledger.sent_letter letter WHERE letter.request = r.request AND letter.audit_entry = r.id) AS content
             FROM ledger.audit_entry r
-            WHERE r.request = request_id AND r.entry::jsonb ->> 'act' NOT IN ('look', 'note') ORDER BY r.id DESC LIMIT 50) recent), '[]'),
+            WHERE r.request = request_id AND r.entry::jsonb ->> 'act' NOT IN ('look', 'review', 'note') ORDER BY r.id DESC LIMIT 50) recent), '[]'),
         'accepts_correction', EXISTS (SELECT FROM ledger.request r WHERE r.id = request_id AND ledger.correction_blocker(r) IS NULL),
         'has_denial_notes', ledger.has_kept_notes(request_id),
         'original_has_notes', ledger.has_kept_notes((SELECT a.original FROM ledger.appeal a WHERE a.request = request_id)),
@@ -98,6 +101,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
         'id', r.id, 'kind', r.kind, 'regimes', to_jsonb(r.regimes), 'channel', r.channel, 'state', r.state, 'held', r.blocked_by_omission,
         'received_at', r.received_at, 'assignee', r.assignee, 'deadline', r.deadline, 'extended', r.extended_to IS NOT NULL,
+        'released_at', CASE r.state WHEN 'ready' THEN ledger.release_time(r.id) END,
         'on_legal_hold', ledger.is_on_hold(r), 'is_appeal', EXISTS (SELECT FROM ledger.appeal a WHERE a.request = r.id))
 $$;
 
@@ -109,6 +113,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
         'id', c.id, 'kind', c.kind, 'regimes', to_jsonb(c.regimes), 'channel', c.channel, 'state', c.state,
         'received_at', c.received_at, 'deadline', coalesce(c.extended_to, c.answer_by), 'extended', c.extended_to IS NOT NULL,
         'is_appeal', EXISTS (SELECT FROM ledger.appeal a WHERE a.request = c.id),
+        'released_at', CASE c.kind WHEN 'access' THEN ledger.release_time(c.id) END,
         'closed_at', c.closed_at, 'outcome', c.decision ->> 'outcome', 'outcome_inputs', ledger.outcome_inputs(c)))
 $$;
 
@@ -165,6 +170,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
              (SELECT candidate.id, candidate.deadline FROM ledger.request candidate
               WHERE coalesce(request_kind, 'deletion') = 'deletion' AND candidate.state = listed.state AND candidate.kind = coalesce(request_kind, candidate.kind)
                   AND (candidate.deadline, candidate.id) > (after_time, after_id) AND candidate.deadline < due_before
+                  AND ledger.is_still_due(candidate.id, candidate.state, due_before)
                   AND (NOT only_unassigned OR candidate.assignee IS NULL)
               ORDER BY candidate.deadline, candidate.id LIMIT max_rows)
              UNION ALL
@@ -172,6 +178,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
              (SELECT candidate.id, candidate.deadline FROM ledger.request candidate
               WHERE request_kind <> 'deletion' AND candidate.kind <> 'deletion' AND candidate.kind = request_kind AND candidate.state = listed.state
                   AND candidate.deadline >= after_time AND (candidate.deadline, candidate.id) > (after_time, after_id) AND candidate.deadline < due_before
+                  AND ledger.is_still_due(candidate.id, candidate.state, due_before)
                   AND (NOT only_unassigned OR candidate.assignee IS NULL)
               ORDER BY candidate.deadline, candidate.id LIMIT max_rows)) per_state
          WHERE user_name IS NULL AND NOT (only_on_hold OR only_appeals)
@@ -180,6 +187,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         (SELECT candidate.id FROM ledger.request candidate
          WHERE user_name IS NOT NULL AND NOT (only_on_hold OR only_appeals) AND candidate.assignee = user_name
              AND (candidate.deadline, candidate.id) > (after_time, after_id) AND candidate.deadline < due_before
+             AND ledger.is_still_due(candidate.id, candidate.state, due_before)
              AND (candidate.state = ANY (states) AND candidate.kind = request_kind) IS NOT FALSE
          ORDER BY candidate.deadline, candidate.id LIMIT max_rows)
         UNION ALL
@@ -192,6 +200,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
              CROSS JOIN LATERAL (SELECT r.id, r.deadline, r.state, r.kind, r.assignee FROM ledger.request r WHERE r.id = listed.id OFFSET 0) candidate
              WHERE candidate.state = ANY (states) AND candidate.kind = coalesce(request_kind, candidate.kind)
                  AND (candidate.deadline, candidate.id) > (after_time, after_id) AND candidate.deadline < due_before
+                 AND ledger.is_still_due(candidate.id, candidate.state, due_before)
                  AND (user_name IS NULL OR candidate.assignee = user_name) AND (NOT only_unassigned OR candidate.assignee IS NULL)
              ORDER BY candidate.deadline, candidate.id OFFSET 0) sorted
          WHERE NOT only_on_hold OR (SELECT ledger.is_on_hold(r) FROM ledger.request r WHERE r.id = sorted.id)

@@ -11,6 +11,7 @@ use domicile_api::{PrivacyDataStore, RightsWorkflow, labels};
 pub const GATEWAY: &str = "gateway";
 pub const WORKER: &str = "worker";
 pub const DESK: &str = "desk";
+pub const PORTAL: &str = "portal";
 
 /// Returns the owner reference through which an object is garbage-collected with `owner`.
 #[must_use]

@@ -41,6 +41,7 @@ pub fn build_shadow_workflow(
     // Synthetic requests need no web console or identity resolution, and must never send mail.
     let mut spec = RightsWorkflowSpec {
         desk: None,
+        portal: None,
         resolve: None,
         mail: None,
         ..workflow.spec.clone()

@@ -14,6 +14,7 @@ use domicile_api::conditions::{CLUSTERS_AGREE, ConditionDraft, reasons};
 use domicile_api::rights_workflow::RightsWorkflowSpec;
 use domicile_coordination::ClusterView;
 use domicile_coordination::workflow::{self as records, MergedWorkflow};
+use domicile_requests::portal::Portal;
 use domicile_requests::workflow_file::Mail;
 
 /// The fields, besides the targets, that affect how a request is handled. Replicas, resources and
@@ -57,6 +58,10 @@ pub fn spec_digests(spec: &RightsWorkflowSpec) -> BTreeMap<String, String> {
         digests.extend((!value.is_null()).then(|| (path, digest(&value))));
     };
     add("spec.resolve".to_owned(), json!(spec.resolve));
+    add(
+        "spec.portal".to_owned(),
+        json!(spec.portal.as_ref().map(Portal::from)),
+    );
     let mail = spec.mail.as_ref().map(|mail| Mail {
         oauth: None,
         ..Mail::from(mail)

@@ -13,14 +13,14 @@ use kube::ResourceExt;
 use super::agreement;
 use super::child_kinds::ChildKind;
 use super::coverage;
-use super::desk;
 use super::ledger_summary::{LedgerState, backlog_from_summary};
 use super::observe::ObservedState;
 use super::targets::{self, TargetIssue};
 use super::validate::ValidatedSpec;
 use super::worker_status;
+use super::{desk, portal};
 use crate::common::effective_policy::{Problem, summarize_problems};
-use crate::common::metadata::{DESK, GATEWAY, WORKER};
+use crate::common::metadata::{DESK, GATEWAY, PORTAL, WORKER};
 use crate::common::pods::{container_error, is_pod_ready, unschedulable_reason};
 use crate::common::progress::Progress;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
@@ -270,7 +270,9 @@ pub fn assess(
         // object.
         let message = targets::join_messages(blocking.iter().copied());
         (Progress::Reconciling, (first.reason, message))
-    } else if let Some(message) = desk::missing_credentials(observed) {
+    } else if let Some(message) =
+        desk::missing_credentials(observed).or_else(|| portal::missing_certificate(observed))
+    {
         (
             Progress::Reconciling,
             (reasons::CREDENTIALS_MISSING, message),
@@ -424,12 +426,19 @@ fn summarize_replicas(observed: &ObservedState, validated: &ValidatedSpec<'_>) -
             pool.region
         ));
     }
-    if let Some(desk) = &workflow.spec.desk
-        && has_frontends
-    {
-        let ready = count_ready_pods(observed, DESK, None);
-        under_replicated |= ready < desk.replicas;
-        parts.push(format!("{ready}/{} desk replicas ready", desk.replicas));
+    let websites = [
+        (DESK, workflow.spec.desk.as_ref().map(|desk| desk.replicas)),
+        (
+            PORTAL,
+            portal::served(&workflow.spec).map(|portal| portal.replicas),
+        ),
+    ];
+    for (component, replicas) in websites {
+        if let Some(replicas) = replicas.filter(|_| has_frontends) {
+            let ready = count_ready_pods(observed, component, None);
+            under_replicated |= ready < replicas;
+            parts.push(format!("{ready}/{replicas} {component} replicas ready"));
+        }
     }
     if under_replicated {
         parts.extend(pod_startup_errors(observed));
@@ -458,7 +467,7 @@ fn replica_failures(observed: &ObservedState) -> BTreeSet<String> {
 fn pod_startup_errors(observed: &ObservedState) -> BTreeSet<String> {
     let is_unready = |pod: &&Pod| {
         let component = pod.labels().get(labels::COMPONENT).map(String::as_str);
-        matches!(component, Some(GATEWAY | WORKER | DESK)) && !is_pod_ready(Some(*pod))
+        matches!(component, Some(GATEWAY | WORKER | DESK | PORTAL)) && !is_pod_ready(Some(*pod))
     };
     let cause = |pod: &Pod| match unschedulable_reason(pod) {
         Some(cause) => Some(format!("a pod cannot be scheduled: {cause}")),

@@ -6,11 +6,12 @@
 //! targets, and workers never receive the gateway's certificate.
 //!
 //! - `deployments`: the Deployments of the gateways and the workers
-//! - `desk`: the objects of the desk
+//! - `desk`, `portal`: the objects of the two websites
 
 pub mod deployments;
 mod desk;
 mod mail;
+mod portal;
 
 use kube::ResourceExt;
 use kube::api::DynamicObject;
@@ -202,6 +203,7 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
         ),
     ];
     objects.extend(desk::objects(input));
+    objects.extend(portal::objects(input));
     if input.settings.create_network_policies {
         // An Ingress-only policy leaves egress to the namespace's other policies, which may deny
         // it.

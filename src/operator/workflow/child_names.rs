@@ -22,6 +22,7 @@ pub fn is_child(workflow: &RightsWorkflow, kind: &str, name: &str) -> bool {
                 names::desk_serving,
                 names::desk_tls,
                 names::desk_cookie_keys,
+                names::portal_serving,
                 proxy_secret::name_for_workflow,
                 |workflow| staged_keys(&names::keys(workflow)),
                 |workflow| staged_keys(&names::desk_cookie_keys(workflow)),
@@ -37,6 +38,8 @@ pub fn is_child(workflow: &RightsWorkflow, kind: &str, name: &str) -> bool {
                 names::workers,
                 names::desk,
                 names::desk_service,
+                names::portal,
+                names::portal_service,
             ])
     }
 }

@@ -19,13 +19,13 @@ use crate::common::settings::Settings;
 use domicile_api::RightsWorkflow;
 use domicile_api::conditions::reasons;
 use domicile_api::rights_desk::DeskSpec;
+use domicile_api::rights_portal::host_of;
 use domicile_api::rights_targets::SecretKeyRef;
 
 /// Returns the host name in the desk's external URL.
 #[must_use]
 pub fn external_host(desk: &DeskSpec) -> Option<&str> {
-    let origin = desk.origin()?.strip_prefix("https://")?;
-    origin.split(':').next()
+    desk.origin().map(host_of)
 }
 
 /// Returns a message that lists the missing Secrets and keys, if there are any.

@@ -55,7 +55,7 @@ pub(super) fn postgres_urls(workflow: &RightsWorkflow) -> impl Iterator<Item = &
     })
 }
 
-/// Returns the names of the Secrets that the targets, the mail relay and the desk reference.
+/// Returns the names of the Secrets that the targets, the mail relay, the desk and the portal reference.
 #[must_use]
 pub fn referenced_secrets(workflow: &RightsWorkflow) -> BTreeSet<&str> {
     workflow
@@ -66,6 +66,7 @@ pub fn referenced_secrets(workflow: &RightsWorkflow) -> BTreeSet<&str> {
         .chain(mail_secrets(workflow))
         .map(|key| key.name.as_str())
         .chain(workflow.spec.desk.iter().flat_map(desk_secrets))
+        .chain(super::portal::certificate_secret(&workflow.spec))
         .collect()
 }
 

@@ -41,6 +41,9 @@ pub fn check_rules(spec: &RightsWorkflowSpec) -> Vec<Problem> {
     if let Some(mail) = &spec.mail {
         results.push(check_mail(spec, mail).context("spec.mail"));
     }
+    if let Some(portal) = &spec.portal {
+        results.push(super::portal::check(spec, portal).context("spec.portal"));
+    }
     for target in &spec.targets {
         let (name, violations) = (&target.name, check_sql_rules(spec, target));
         if violations.is_empty() {

@@ -319,6 +319,7 @@ fn resolve_config(
                 resolve: spec.resolve.clone(),
                 resolve_copies,
                 mail: spec.mail.as_ref().map(workflow_file::Mail::from),
+                portal: spec.portal.as_ref().map(Into::into),
                 ledger,
                 targets,
             })

@@ -149,6 +149,7 @@ facts! {
     MissingIdentifiers(BTreeMap<String, Vec<String>>), missing_identifiers, "notSearchedBy", "rules skipped because the request lacks these identifiers";
     UnreadableTables(Vec<String>), unreadable_tables, "unreadableTables", "tables that the worker is not permitted to read";
     PartlyExportedTables(Vec<String>), partly_exported_tables, "partlyExportedTables", "partly exported tables (some rows may belong to other data subjects)";
+    ExcludedInReview(bool), excluded_in_review, "excludedInReview", "staff left out records or files";
     // Steps that no connector completed.
     Attestation(TaskResult), attestation, "attestation", "result stated by staff (not verified)";
     AttestedBy(String), attested_by, "attestedBy", "stated by";

@@ -144,7 +144,7 @@ impl StepOutcome {
                     }
                 }
                 SharedIdentifiers(_) => self.limit(Limitation::SharedIdentifier),
-                SharedRowsKept(_) | PartlyExportedTables(_) => {
+                SharedRowsKept(_) | PartlyExportedTables(_) | ExcludedInReview(_) => {
                     self.limit(Limitation::SharedRecords);
                 }
                 MissingIdentifiers(by_rule) => {

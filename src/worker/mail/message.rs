@@ -1,50 +1,89 @@
-//! Turns a queued letter into a plain-text email without attachments.
+//! Turns a queued letter or code into a plain-text email without attachments.
 //!
 //! The validated recipient address is the only part of an email that the requester supplies.
 
 use domicile_ledger::outbox::ClaimedNotice;
-use domicile_letters::{CustomTemplates, EXPLANATION_MARKER, RenderedLetter, available_drafts};
+use domicile_ledger::verification::CodeEmail;
+use domicile_letters::{
+    CustomTemplates, EXPLANATION_MARKER, RenderedLetter, available_drafts, code, release_draft,
+};
 use domicile_requests::actions::{Letter, SentLetter};
-use domicile_requests::notices::{NoticeFailure, format_message_id};
+use domicile_requests::notices::{NoticeFailure, Recipient, format_message_id};
+use jiff::Timestamp;
 use lettre::Message;
 use lettre::message::header::{HeaderName, HeaderValue};
 use lettre::message::{Mailbox, SinglePart};
+use uuid::Uuid;
 
 pub struct Composer<'a> {
     pub from: Mailbox,
     pub language: &'a str,
     pub templates: CustomTemplates,
+    pub portal_url: Option<String>,
 }
 
 impl Composer<'_> {
     pub fn compose(&self, notice: &ClaimedNotice) -> Result<(Message, SentLetter), NoticeFailure> {
-        let address = notice.recipient.clone()?.as_str().parse();
-        let address = address.map_err(|_| NoticeFailure::NoAddress)?;
+        let recipient = notice.recipient.clone()?;
         let id = notice.request.id;
         let letter = self.render_text(notice)?;
         let body = match &notice.explanation {
             Some(text) => letter.body.replace(EXPLANATION_MARKER, text),
             None => letter.body.clone(),
         };
+        let subject = format!("{} ({id})", self.templates.subject());
+        let message_id = format_message_id(id, notice.letter, self.from.email.domain());
+        let message = self.build(&recipient, subject, message_id, notice.claimed_at, body)?;
+        Ok((message, letter))
+    }
+
+    pub fn compose_code(&self, email: &CodeEmail) -> Result<Message, NoticeFailure> {
+        let portal_url = self
+            .portal_url
+            .as_deref()
+            .ok_or(NoticeFailure::Incomplete)?;
+        let language = self.select_language(email.language.as_deref());
+        let body = code::render(&self.templates, language, &email.code, portal_url);
+        let message_id = format!("<{}.code@{}>", Uuid::now_v7(), self.from.email.domain());
+        self.build(
+            &email.recipient,
+            self.templates.subject().to_owned(),
+            message_id,
+            Timestamp::now(),
+            body,
+        )
+    }
+
+    fn build(
+        &self,
+        to: &Recipient,
+        subject: String,
+        message_id: String,
+        date: Timestamp,
+        body: String,
+    ) -> Result<Message, NoticeFailure> {
+        let address = to.as_str().parse().map_err(|_| NoticeFailure::NoAddress)?;
         // Suppresses out-of-office replies (RFC 3834).
         let auto_submitted = HeaderName::new_from_ascii_str("Auto-Submitted");
         Message::builder()
             .from(self.from.clone())
             .to(Mailbox::new(None, address))
-            .subject(format!("{} ({id})", self.templates.subject()))
-            .message_id(Some(format_message_id(
-                id,
-                notice.letter,
-                self.from.email.domain(),
-            )))
-            .date(notice.claimed_at.into())
+            .subject(subject)
+            .message_id(Some(message_id))
+            .date(date.into())
             .raw_header(HeaderValue::new(
                 auto_submitted,
                 "auto-generated".to_owned(),
             ))
             .singlepart(SinglePart::plain(body))
-            .map(|message| (message, letter))
             .map_err(|_| NoticeFailure::NoAddress)
+    }
+
+    /// Returns the data subject's language if it has templates, and otherwise the workflow's.
+    fn select_language<'a>(&'a self, chosen: Option<&'a str>) -> &'a str {
+        chosen
+            .filter(|language| self.templates.languages().contains(language))
+            .unwrap_or(self.language)
     }
 
     fn render_text(&self, notice: &ClaimedNotice) -> Result<SentLetter, NoticeFailure> {
@@ -53,15 +92,25 @@ impl Composer<'_> {
             // Staff must explain the delay.
             Letter::Receipt => Some(request.deadline()),
             Letter::Extension => Some(request.answer_by),
-            Letter::Refusal | Letter::Answer => None,
+            Letter::Release | Letter::Refusal | Letter::Answer => None,
         };
         if deadline.is_some_and(|deadline| notice.claimed_at > deadline) {
             return Err(NoticeFailure::TooLate);
         }
+        let release = self
+            .portal_url
+            .as_ref()
+            .and_then(|url| release_draft(request, url, notice.claimed_at));
         available_drafts(request, notice.claimed_at)
             .into_iter()
+            .chain(release)
             .find(|draft| draft.letter.notice_name() == notice.letter.notice_name())
-            .map(|draft| draft.render(&self.templates, self.language))
+            .map(|draft| {
+                draft.render(
+                    &self.templates,
+                    self.select_language(notice.language.as_deref()),
+                )
+            })
             .and_then(|letter| match notice.explanation {
                 Some(_) => letter.mark_explanation(),
                 None => Some(letter),
@@ -74,7 +123,6 @@ impl Composer<'_> {
 
 #[cfg(test)]
 mod tests {
-    use domicile_requests::notices::Recipient;
     use serde_json::{Value, json};
 
     use super::*;
@@ -96,6 +144,7 @@ mod tests {
             from: "privacy@example.com".parse().unwrap(),
             language: "de",
             templates: CustomTemplates::load(dir.path()),
+            portal_url: None,
         };
         composer
             .render_text(&ClaimedNotice {
@@ -104,6 +153,7 @@ mod tests {
                 claimed_at: "2027-01-02T10:00:00Z".parse().unwrap(),
                 recipient: Ok(Recipient::parse("ada@example.org").unwrap()),
                 explanation: None,
+                language: None,
             })
             .map(|letter| letter.body)
     }
@@ -120,6 +170,7 @@ mod tests {
             from: "privacy@example.com".parse().unwrap(),
             language: "en",
             templates: CustomTemplates::load(dir.path()),
+            portal_url: None,
         };
         let notice = ClaimedNotice {
             letter: Letter::Answer,
@@ -127,6 +178,7 @@ mod tests {
             claimed_at: "2026-12-02T10:00:00Z".parse().unwrap(),
             recipient: Ok(Recipient::parse("ada@example.org").unwrap()),
             explanation: Some("it is your ninth".to_owned()),
+            language: None,
         };
         let (message, stored) = composer.compose(&notice).unwrap();
         let email = String::from_utf8(message.formatted()).unwrap();

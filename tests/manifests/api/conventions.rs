@@ -226,7 +226,7 @@ const ALLOWED_BOOLEANS: [(&str, &str); 35] = [
 ];
 
 /// Enums whose values are defined elsewhere and are therefore not PascalCase, each with the reason.
-const EXTERNAL_ENUMS: [(&str, &str); 4] = [
+const EXTERNAL_ENUMS: [(&str, &str); 5] = [
     (
         ".manual.kinds[]",
         "kinds of requests, as in the gateway's API",
@@ -235,6 +235,10 @@ const EXTERNAL_ENUMS: [(&str, &str); 4] = [
     (
         "RightsWorkflow.spec.desk.secondPerson[]",
         "kinds of requests, as the gateway's API and tables write them",
+    ),
+    (
+        "RightsWorkflow.spec.portal.autoApprove[]",
+        "kinds of requests, as in the gateway's API",
     ),
     (
         "RightsWorkflow.spec.regimes[]",

@@ -415,6 +415,19 @@ fn gateway_role_permits_only_token_and_access_reviews() {
     }
 }
 
+#[test]
+fn only_the_portal_role_grants_the_portal_verb() {
+    let objects = kustomize("config/rbac");
+    let role = find_object(&objects, "ClusterRole", "domicile-portal");
+    let rule = json!({ "apiGroups": ["domicile.dev"], "resources": ["rightsworkflows/requests"], "verbs": ["portal"] });
+    assert_eq!(role["rules"], json!([rule]));
+    assert!(!role["metadata"].to_string().contains("aggregate-to"));
+    for other in objects.iter().filter(|object| *object != role) {
+        let rules = other["rules"].to_string();
+        assert!(!rules.contains("portal"), "{other}");
+    }
+}
+
 /// The chart and `config/` must have the same text, with a comment above each rule that gives its
 /// reason.
 #[test]

@@ -199,6 +199,10 @@ fn samples_have_no_unknown_fields() {
     assert_eq!((store.spec.databases.len(), store.spec.roles.len()), (1, 2));
     let workflow: RightsWorkflow = objects_of_kind(&everywhere, "RightsWorkflow").remove(0);
     assert_eq!(workflow.spec.targets.len(), 4);
+    let portal = kustomize("config/portal");
+    portal.iter().for_each(assert_parses_strictly);
+    let workflow: RightsWorkflow = objects_of_kind(&portal, "RightsWorkflow").remove(0);
+    assert!(workflow.spec.portal.is_some() && workflow.spec.resolve.is_some());
     for dir in [
         "config/samples/refused",
         "config/samples/drills",

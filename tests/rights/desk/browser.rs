@@ -12,6 +12,7 @@ pub mod driver;
 mod emails;
 mod legal_holds;
 mod opt_outs;
+mod portal;
 pub mod scenario;
 mod screenshots;
 mod sign_in;
@@ -72,41 +73,16 @@ impl BrowserFixture {
         }
     }
 
-    /// Asserts that nothing overflows the viewport horizontally and that axe-core finds no
-    /// violations. `name` labels the screenshot.
     async fn assert_accessible(&self, name: &str) {
-        self.browser.save_screenshot(name).await;
-        let empty = Value::Array(Vec::new());
-        assert_eq!(
-            self.browser.execute_script(FIND_OVERFLOW_JS).await,
-            empty,
-            "{name}"
-        );
-        let axe = AXE_SCRIPT
-            .get()
-            .expect("DOMICILE_AXE is not set: run the test with scripts/cargo");
-        self.browser.execute_script(axe).await;
-        assert_eq!(
-            self.browser.execute_script(FIND_VIOLATIONS_JS).await,
-            empty,
-            "{name}"
-        );
+        self.browser.assert_accessible(name).await;
     }
 
     async fn wait_for_text(&self, text: &str) {
-        wait_until(text, async || self.browser.text().await.contains(text)).await;
-        self.browser.wait_until_loaded().await;
+        self.browser.wait_for_text(text).await;
     }
 
-    /// Waits until the page shows `text`, and checks it on a desktop and on a dark phone screen.
     async fn check_page(&self, name: &str, text: &str) {
-        self.wait_for_text(text).await;
-        self.browser.execute_script(EXPAND_DETAILS_JS).await;
-        for (width, dark) in [(1440, false), (320, true)] {
-            self.browser.set_viewport_width(width).await;
-            self.browser.set_dark_mode(dark).await;
-            self.assert_accessible(&format!("{name}-{width}")).await;
-        }
+        self.browser.check_page(name, text).await;
     }
 
     async fn navigate(&self, path: &str) {
@@ -150,6 +126,41 @@ impl BrowserFixture {
             ),
             ("notice", "/requests/x".to_owned()),
         ]
+    }
+}
+
+impl Browser {
+    /// Asserts that nothing overflows the viewport horizontally and that axe-core finds no
+    /// violations. `name` labels the screenshot.
+    async fn assert_accessible(&self, name: &str) {
+        self.save_screenshot(name).await;
+        let empty = Value::Array(Vec::new());
+        assert_eq!(self.execute_script(FIND_OVERFLOW_JS).await, empty, "{name}");
+        let axe = AXE_SCRIPT
+            .get()
+            .expect("DOMICILE_AXE is not set: run the test with scripts/cargo");
+        self.execute_script(axe).await;
+        assert_eq!(
+            self.execute_script(FIND_VIOLATIONS_JS).await,
+            empty,
+            "{name}"
+        );
+    }
+
+    async fn wait_for_text(&self, text: &str) {
+        wait_until(text, async || self.text().await.contains(text)).await;
+        self.wait_until_loaded().await;
+    }
+
+    /// Waits until the page shows `text`, and checks it on a desktop and on a dark phone screen.
+    async fn check_page(&self, name: &str, text: &str) {
+        self.wait_for_text(text).await;
+        self.execute_script(EXPAND_DETAILS_JS).await;
+        for (width, dark) in [(1440, false), (320, true)] {
+            self.set_viewport_width(width).await;
+            self.set_dark_mode(dark).await;
+            self.assert_accessible(&format!("{name}-{width}")).await;
+        }
     }
 }
 

@@ -54,6 +54,37 @@
   annotations:
     summary: The workers in namespace {{ $labels.namespace }} cannot send email to data subjects
     runbook: docs/monitoring.md#rightsmailfailing
+- alert: RightsPortalLimitReached
+  expr: sum by (namespace) (increase(rights_refused_total{reason="portal-limit"}[15m])) > 0
+  labels:
+    severity: warning
+  annotations:
+    summary: The portal in namespace {{ $labels.namespace }} refused visitors because it reached its hourly limit of codes or opt-outs
+    runbook: docs/monitoring.md#rightsportallimitreached
+- alert: RightsPortalCodesDelayed
+  expr: max by (namespace) (rights_portal_code_delay_seconds) > 60
+  for: 1m
+  labels:
+    severity: warning
+  annotations:
+    summary: Visitors of the portal in namespace {{ $labels.namespace }} have been waiting for their emailed codes for more than a minute
+    runbook: docs/monitoring.md#rightsportalcodesdelayed
+- alert: RightsPortalFailing
+  # A count instead of a ratio or a duration, because most portals have few visitors.
+  expr: sum by (namespace, reason) (increase(rights_portal_failures_total{reason=~"proxy-limit|unavailable"}[30m])) >= 3
+  labels:
+    severity: warning
+  annotations:
+    summary: Forms of the portal in namespace {{ $labels.namespace }} are failing with reason {{ $labels.reason }}
+    runbook: docs/monitoring.md#rightsportalfailing
+- alert: RightsPortalTextsInvalid
+  expr: max by (namespace) (rights_portal_text_errors) > 0
+  for: 10m
+  labels:
+    severity: warning
+  annotations:
+    summary: The portal in namespace {{ $labels.namespace }} ignores invalid entries in the ConfigMap of spec.portal.textsFrom
+    runbook: docs/monitoring.md#rightsportaltextsinvalid
 - alert: RightsTargetDown
   expr: max by (namespace, sink) (rights_breaker_state) > 0
   for: 5m

@@ -100,11 +100,7 @@ pub fn gateway_deployment(input: &BuildInput<'_>, config: &str) -> Value {
         &spec.tolerations,
         spec.priority_class_name.as_deref(),
     );
-    pod["topologySpreadConstraints"] = json!([
-        spread_constraint(&name, GATEWAY, input.settings.region_topology_key()),
-        spread_constraint(&name, GATEWAY, labels::NODE_ZONE),
-        spread_constraint(&name, GATEWAY, labels::NODE_HOSTNAME),
-    ]);
+    spread_across_regions(&mut pod, input, GATEWAY);
     let replicas = if input.frontends_stopped {
         Some(0)
     } else {
@@ -393,7 +389,17 @@ fn container_resources(specified: Option<&Resources>) -> Value {
 
 const DEFAULT_CPU_REQUEST: &str = "100m";
 
-pub(super) fn spread_constraint(workflow: &str, component: &str, key: &str) -> Value {
+pub(super) fn spread_across_regions(pod: &mut Value, input: &BuildInput<'_>, component: &str) {
+    let keys = [
+        input.settings.region_topology_key(),
+        labels::NODE_ZONE,
+        labels::NODE_HOSTNAME,
+    ];
+    pod["topologySpreadConstraints"] =
+        json!(keys.map(|key| spread_constraint(&input.workflow.name_any(), component, key)));
+}
+
+fn spread_constraint(workflow: &str, component: &str, key: &str) -> Value {
     json!({
         "topologyKey": key, "maxSkew": 1, "whenUnsatisfiable": "ScheduleAnyway",
         "labelSelector": { "matchLabels": selector(workflow, component, None) },

@@ -16,7 +16,6 @@ use crate::common::manifests;
 use crate::common::metadata::{DESK, workflow_labels, workflow_metadata};
 use crate::common::proxy_secret;
 use crate::workflow::child_kinds::ChildKind;
-use domicile_api::labels;
 use domicile_api::names::rights::{self as names, paths};
 use domicile_api::names::{HTTP_PORT, HTTP_PORT_NAME};
 use domicile_api::rights_desk::{DeskSpec, files};
@@ -181,12 +180,7 @@ fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
         &mut pod["containers"][0],
         &proxy_secret::name_for_workflow(&name),
     );
-    let spread = |key: &str| deployments::spread_constraint(&name, DESK, key);
-    pod["topologySpreadConstraints"] = json!([
-        spread(input.settings.region_topology_key()),
-        spread(labels::NODE_ZONE),
-        spread(labels::NODE_HOSTNAME),
-    ]);
+    deployments::spread_across_regions(&mut pod, input, DESK);
     // The desk reads its configuration only at startup, so include it in the pod template hash.
     let mut hashed_config: Value = serde_json::from_str(config).unwrap_or_default();
     hashed_config["desk"] = desk_config(desk);

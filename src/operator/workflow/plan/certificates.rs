@@ -1,5 +1,5 @@
 //! Plans the TLS certificates of a `RightsWorkflow`: the PostgreSQL client certificates of its
-//! gateways, workers and desk, and the HTTPS certificates of the gateway and the desk.
+//! gateways, workers and desk, and the HTTPS certificates of the gateway, desk and portal.
 //!
 //! The CA of a store signs each certificate. Normally that is the store that holds the ledger.
 //! Workers also get a client certificate from every other store that they erase from.
@@ -13,10 +13,11 @@ use super::PlanFindings;
 use crate::common::certificates::{CertificateUsage, service_dns_names};
 use crate::common::references::referenced_stores;
 use crate::store::ca_rotation;
-use crate::workflow::desk;
 use crate::workflow::observe::ObservedState;
 use crate::workflow::step::{DesiredCertificate, Step};
+use crate::workflow::{desk, portal};
 use domicile_api::names::rights::{self as names, Role};
+use domicile_api::rights_portal::host_of;
 
 /// Returns all certificates that the workflow's spec requires.
 pub(super) fn desired_certificates(observed: &ObservedState) -> Vec<DesiredCertificate> {
@@ -42,19 +43,32 @@ pub(super) fn desired_certificates(observed: &ObservedState) -> Vec<DesiredCerti
             purpose: CertificateUsage::Server,
         },
     ];
-    if let Some(desk) = &workflow.spec.desk {
-        desired.push(client(names::desk_tls(&name), ledger, Role::Desk));
-        let service = names::desk_service(&name);
+    let website = |secret: String, service: String, host: Option<&str>| {
         let mut dns_names = service_dns_names(std::slice::from_ref(&service), &namespace);
-        dns_names.extend(desk::external_host(desk).map(str::to_owned));
+        dns_names.extend(host.map(str::to_owned));
         dns_names.sort();
-        desired.push(DesiredCertificate {
-            secret: names::desk_serving(&name),
+        DesiredCertificate {
+            secret,
             store: ledger.clone(),
             common_name: service,
             dns_names,
             purpose: CertificateUsage::Server,
-        });
+        }
+    };
+    if let Some(desk) = &workflow.spec.desk {
+        desired.push(client(names::desk_tls(&name), ledger, Role::Desk));
+        desired.push(website(
+            names::desk_serving(&name),
+            names::desk_service(&name),
+            desk::external_host(desk),
+        ));
+    }
+    if let Some(portal) = portal::served(&workflow.spec) {
+        desired.push(website(
+            names::portal_serving(&name),
+            names::portal_service(&name),
+            Some(host_of(&portal.url)),
+        ));
     }
     let stores = referenced_stores(workflow);
     desired.extend(

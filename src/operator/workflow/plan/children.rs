@@ -10,15 +10,15 @@ use serde_json::json;
 
 use super::certificates::desired_certificates;
 use crate::common::manifests;
-use crate::common::metadata::{DESK, GATEWAY, WORKER};
+use crate::common::metadata::{DESK, GATEWAY, PORTAL, WORKER};
 use crate::common::proxy_secret::{self, SecretChange};
 use crate::common::settings::Settings;
 use crate::workflow::build::{self, deployments};
 use crate::workflow::child_kinds::ChildKind;
-use crate::workflow::desk;
 use crate::workflow::observe::ObservedState;
 use crate::workflow::step::{ObjectKind, Step};
 use crate::workflow::validate::ValidatedSpec;
+use crate::workflow::{desk, portal};
 use domicile_api::labels;
 use domicile_api::names::rights as names;
 
@@ -178,7 +178,7 @@ fn delete_obsolete(
             ChildKind::Deployment
                 | ChildKind::PodDisruptionBudget
                 | ChildKind::HorizontalPodAutoscaler
-                // These become obsolete when the desk is removed.
+                // These become obsolete when the desk or the portal is removed.
                 | ChildKind::Service
                 | ChildKind::NetworkPolicy
         );
@@ -249,6 +249,7 @@ fn deployments_of_spared_pods(
                 .desk
                 .as_ref()
                 .map(|_| names::desk(&workflow)),
+            PORTAL => portal::served(&observed.workflow.spec).map(|_| names::portal(&workflow)),
             WORKER => pools
                 .iter()
                 .find(|p| Some(p.region.as_str()) == region)

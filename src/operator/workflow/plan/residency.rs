@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::{Plan, PlanFindings};
-use crate::common::metadata::{DESK, GATEWAY, WORKER};
+use crate::common::metadata::{DESK, GATEWAY, PORTAL, WORKER};
 use crate::common::owned_objects::needs_fencing;
 use crate::common::selectors;
 use crate::common::settings::Settings;
@@ -67,7 +67,7 @@ pub(super) fn fence_violating_pods(
         let name = pod.name_any();
         let component = pod.labels().get(labels::COMPONENT).map(String::as_str);
         let data = match component {
-            Some(GATEWAY | DESK) => Data::Gateway,
+            Some(GATEWAY | DESK | PORTAL) => Data::Gateway,
             Some(WORKER) => Data::Worker,
             // A user's own pod may also carry the workflow label.
             _ => continue,

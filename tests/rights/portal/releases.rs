@@ -1,0 +1,270 @@
+//! Tests the review and release of exports, and what counts as the response.
+
+use domicile::ledger::encryption::Keyring;
+use serde_json::{Value, json};
+
+use super::fixture::{PortalFixture, between, sample_frames, unzip, workflow};
+use crate::gateway::fixture::GatewayFixture;
+use crate::servers::wait_until;
+use crate::with_timeout;
+
+const EMAIL: &str = "customer@mail.test";
+
+async fn query(portal: &PortalFixture<'_>, sql: &str) -> Value {
+    let sql = format!("SELECT coalesce(to_jsonb(({sql})), 'null')");
+    portal
+        .ledger
+        .superuser()
+        .await
+        .query_one(&sql, &[])
+        .await
+        .unwrap()
+        .get(0)
+}
+
+/// Returns the numbers of delivery tasks, and of overdue requests in the census, the overview, its list and the register.
+async fn pending(portal: &PortalFixture<'_>) -> Value {
+    let sql = "ARRAY[desk.task_page('{hand-over}', '-infinity', gen_random_uuid(), 9, 9) #> '{counts,hand-over}', \
+        observer.census() #> '{requests,0,overdue}', desk.overview(1, 9) -> 'overdue', \
+        to_jsonb(jsonb_array_length(desk.list_open('{ready}', NULL, now(), '-infinity', gen_random_uuid(), 9)))]";
+    query(portal, sql).await
+}
+
+/// Reviews an export, and leaves out the items that mention the neighbor. Returns the summary.
+async fn leave_out_neighbor(portal: &PortalFixture<'_>, id: &str) -> String {
+    let path = format!("/requests/{id}/review");
+    let page = portal.desk_page(&path, Some("")).await;
+    assert!(page.text.contains(EMAIL), "{page:?}");
+    let mut form = format!(
+        "go=summary&queue={}",
+        between(&page.text, "name=\"queue\" value=\"", "\"")
+    );
+    for item in page
+        .text
+        .split("<li>")
+        .filter(|item| item.contains("neighbor"))
+    {
+        form += &format!(
+            "&excluded={}",
+            between(item, "name=\"excluded\" value=\"", "\"")
+        );
+    }
+    let file = between(
+        page.text.split_once("neighbor.html").unwrap().1,
+        "name=\"go\" value=\"",
+        "\"",
+    );
+    let file = portal
+        .desk_page(&format!("{path}/file"), Some(&format!("go={file}")))
+        .await;
+    assert_eq!(file.text, "<script>neighbor</script>");
+    assert_eq!(file.headers["content-type"], "text/plain; charset=utf-8");
+    portal.desk_page(&path, Some(&form)).await.text
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_release_that_was_sent_counts_as_the_response() {
+    with_timeout(async {
+        let ledger = GatewayFixture::new().await;
+        let portal = PortalFixture::start(&ledger, workflow(&ledger), 1_000).await;
+        let id = &portal.ready_request(EMAIL, sample_frames(EMAIL)).await;
+        portal
+            .sql("UPDATE ledger.request SET answer_by = now() - interval '1 hour'")
+            .await;
+
+        let summary = leave_out_neighbor(&portal, id).await;
+        assert!(
+            summary.contains("Items left out: 2") && summary.contains(&format!("<dd>{EMAIL}</dd>")),
+            "{summary}"
+        );
+        assert_eq!(pending(&portal).await, json!([1, 1, 1, 1]));
+        let seen = format!("seen={}", between(&summary, "name=\"seen\" value=\"", "\""));
+        let unconfirmed = portal
+            .desk_page(&format!("/requests/{id}/hand-over"), Some(&seen))
+            .await;
+        assert!(
+            unconfirmed.text.contains("never downloaded"),
+            "{unconfirmed:?}"
+        );
+        // A gateway of an earlier release would serve what staff left out.
+        assert_eq!(
+            query(
+                &portal,
+                &format!("SELECT count(*) FROM gateway.archive('{id}')")
+            )
+            .await,
+            0
+        );
+
+        assert_eq!(
+            portal
+                .desk_page(&format!("/requests/{id}/release"), Some(&seen))
+                .await
+                .status,
+            303
+        );
+        let letter = portal
+            .inbox
+            .wait_for(EMAIL, &format!("{}/exports/{id}", portal.url))
+            .await;
+        assert!(
+            letter.contains("we left out records or files") && letter.contains("complain"),
+            "{letter}"
+        );
+        wait_until("the link is sent", async || {
+            pending(&portal).await == json!([0, 0, 0, 0])
+        })
+        .await;
+        assert_eq!(
+            query(
+                &portal,
+                "SELECT ledger.export_expiry(r) > now() + '13 days' FROM ledger.request r"
+            )
+            .await,
+            true
+        );
+        assert!(
+            leave_out_neighbor(&portal, id)
+                .await
+                .contains("was not saved")
+        );
+
+        let mut visitor = portal.verified_visitor(EMAIL, Some(id)).await;
+        assert_eq!(visitor.post("/received", &[]).await.0, 409);
+        let bounce = json!({"messageId": format!("<{id}.release@company.test>")});
+        assert_eq!(
+            portal.staff().post("/v1/bounces", &bounce).await.status,
+            200
+        );
+        assert_eq!(
+            (pending(&portal).await, visitor.download().await),
+            (json!([1, 1, 1, 1]), Err(410))
+        );
+        portal.release(id).await;
+        assert_eq!(portal.act(id, "revoke-release").await, 200);
+        assert_eq!(
+            (pending(&portal).await, visitor.download().await),
+            (json!([1, 1, 1, 1]), Err(410))
+        );
+
+        portal.release(id).await;
+        // A download that stalled must not resume under a later release, which may leave out more.
+        let stalled = query(
+            &portal,
+            &format!(
+                r#"ledger.append_audit_entry('{id}', 'The data subject', '{{"act": "download"}}')"#
+            ),
+        )
+        .await;
+        let chunks = format!(
+            "SELECT count(*) FROM ledger.step s, gateway.released_chunks({stalled}, s.queue, 0, 1)"
+        );
+        assert_eq!(query(&portal, &chunks).await, 1);
+        assert_eq!(
+            visitor.post("/received", &[]).await.0,
+            409,
+            "a download that only started does not count"
+        );
+        assert_eq!(portal.act(id, "revoke-release").await, 200);
+        let restricted = ledger.start_gateway(&["--no-exports"]).await;
+        let refused = restricted
+            .client("lead-token")
+            .post(&format!("/v1/requests/{id}/release"), &json!({}))
+            .await;
+        assert_eq!(refused.problem_type(), "export-not-permitted");
+        portal.release(id).await;
+        assert_eq!(query(&portal, &chunks).await, 0);
+        let released_at = query(&portal, &format!("ledger.release_time('{id}')")).await;
+        for _ in 0..2 {
+            let archive = visitor.download().await.unwrap();
+            assert!(
+                archive.contains("one teapot")
+                    && archive.contains("Teapot")
+                    && archive.contains("rights of others"),
+                "{archive}"
+            );
+            assert!(
+                !archive.contains("neighbor") && !archive.contains("Scarf"),
+                "{archive}"
+            );
+        }
+        assert_eq!(portal.view(id).await["state"], "ready");
+        for _ in 0..2 {
+            assert_eq!(visitor.post("/received", &[]).await.0, 200);
+        }
+        assert_eq!(visitor.download().await, Err(410));
+        assert_eq!(
+            query(&portal, "SELECT responded_at FROM ledger.closed").await,
+            released_at
+        );
+        assert_eq!(
+            query(&portal, "SELECT count(*) FROM ledger.export_chunk").await,
+            0
+        );
+        portal.inbox.wait_for(EMAIL, "available for download").await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn released_exports_survive_upgrades_and_key_changes_and_expire() {
+    with_timeout(async {
+        let ledger = GatewayFixture::new().await;
+        let portal = PortalFixture::start(&ledger, workflow(&ledger), 1_000).await;
+        let (worker, keyring) = (ledger.worker(), Keyring::load(&ledger.keys_dir()).unwrap());
+
+        // An integration's download closes the request as before, and omits what staff left out.
+        let delivered = portal.ready_request(EMAIL, sample_frames(EMAIL)).await;
+        leave_out_neighbor(&portal, &delivered).await;
+        let archive = unzip(&portal.staff().get(&format!("/v1/requests/{delivered}/archive")).await.bytes);
+        assert!(archive.contains("Teapot") && !archive.contains("neighbor"), "{archive}");
+        wait_until("the request closes", async || portal.view(&delivered).await["state"] == "closed").await;
+
+        let from_agent = json!({"kind": "access", "channel": "agent", "identifiers": {"email": EMAIL}});
+        let from_agent = portal.staff().submit(None, &from_agent).await.id();
+        portal.export(sample_frames(EMAIL)).await;
+        assert_eq!(portal.act(&from_agent, "release").await, 409);
+        assert_eq!(portal.act(&from_agent, "withdraw").await, 200);
+
+        // Inside the transaction, no other worker sees the letter.
+        let ignored = portal.ready_request(EMAIL, sample_frames(EMAIL)).await;
+        let mut superuser = ledger.superuser().await;
+        let transaction = superuser.transaction().await.unwrap();
+        transaction.batch_execute(&format!("SELECT ledger.release_export('{ignored}')")).await.unwrap();
+        for (claim, expected) in [("claim_notices(9)", 0), ("claim_letters(9, true)", 1)] {
+            let sql = format!("SELECT FROM worker.{claim} WHERE letter = 'release'");
+            assert_eq!(transaction.query(&sql, &[]).await.unwrap().len(), expected);
+        }
+        let late_result = format!(
+            "SELECT ledger.revoke_release('{ignored}'); \
+             SELECT worker.finish_notices('[{{\"request\": \"{ignored}\", \"letter\": \"release\", \"state\": \"accepted\"}}]')"
+        );
+        transaction.batch_execute(&late_result).await.unwrap();
+        let is_released = transaction.query_one(&format!("SELECT ledger.is_released('{ignored}')"), &[]).await;
+        assert!(!is_released.unwrap().get::<_, bool>(0));
+        transaction.rollback().await.unwrap();
+
+        let downloaded = portal.ready_request(EMAIL, sample_frames(EMAIL)).await;
+        for id in [&ignored, &downloaded] {
+            portal.release(id).await;
+        }
+        let tomorrow = domicile::ledger::legal_holds::today().tomorrow().unwrap();
+        worker.rotate_hold_keys(&keyring, tomorrow).await.unwrap();
+        assert_eq!(query(&portal, "SELECT min(epoch) FROM ledger.request").await, json!(tomorrow));
+        assert!(portal.verified_visitor(EMAIL, Some(&downloaded)).await.download().await.unwrap().contains("Teapot"));
+
+        assert_eq!(worker.revoke_releases().await, Ok(1));
+        assert_eq!(portal.view(&ignored).await["releasedAt"], Value::Null);
+        portal.release(&ignored).await;
+        portal.sql("UPDATE ledger.request SET answer_by = now() - interval '20 days', ready_at = now() - interval '20 days'").await;
+        assert_eq!(worker.expire_exports().await, Ok(0));
+        portal.sql("UPDATE ledger.notice SET queued_at = now() - interval '21 days', accepted_at = accepted_at - interval '21 days'").await;
+        worker.expire_exports().await.unwrap();
+        for (id, state) in [(&ignored, "expired"), (&downloaded, "closed")] {
+            assert_eq!(portal.view(id).await["state"], state);
+            assert_eq!(query(&portal, &format!("SELECT late FROM ledger.report_attributes('{{{id}}}', NULL, NULL)")).await, false);
+            assert!(!portal.desk_page(&format!("/requests/{id}"), None).await.text.contains("class=\"late\""));
+        }
+    })
+    .await;
+}
