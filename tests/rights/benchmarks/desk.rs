@@ -17,7 +17,7 @@ use jiff::{Timestamp, ToSpan as _, Unit};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use super::{env_or, is_selected, write_results};
+use super::{env_or, is_selected, portal, write_results};
 use crate::claiming::Claiming as _;
 use crate::desk::browser::driver::Browser;
 use crate::desk::browser::scenario::{DeskServer, sample_targets};
@@ -300,7 +300,22 @@ async fn pages() {
     if is_selected(&cases, "filing") {
         results.push(measure_submission_ratio(10).await);
     }
-    assert!(!results.is_empty(), "CASES are first, loads, filing");
+    if is_selected(&cases, "portal/lost") {
+        results.push(portal::lost().await);
+    }
+    if is_selected(&cases, "portal/code") {
+        results.push(portal::code().await);
+    }
+    if is_selected(&cases, "portal/lookups") {
+        results.extend(portal::lookups().await);
+    }
+    if is_selected(&cases, "portal/memory") {
+        results.push(portal::memory().await);
+    }
+    assert!(
+        !results.is_empty(),
+        "CASES are first, loads, filing, portal"
+    );
     print!("\n{}", format_table(&results));
     write_results(&results);
 }
