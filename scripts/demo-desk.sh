@@ -7,8 +7,23 @@ file_for_desk() { # NAME WHAT
   [[ -n $request ]] || die "failed to submit the demo request $1"
 }
 
+# Opens the desk as privacy-lead, and stores its sign-in link in $link.
+open_desk_session() {
+  link=''
+  : >"$work/desk"
+  kubectl domicile desk consumers --as-account privacy-lead --namespace records >"$work/desk" 2>&1 &
+  forwards+=($!)
+  for _ in $(seq 300); do
+    link=$(grep -o 'http://127.0.0.1:.*' "$work/desk") && break
+    kill -0 "${forwards[-1]}" 2>/dev/null || break
+    sleep 0.1
+  done
+  [[ -n $link ]] || die "failed to open the desk: $(cat "$work/desk")"
+}
+look() { curl --silent --show-error --fail --location --max-time 60 --cookie-jar "$work/cookies" --cookie "$work/cookies" "$@"; }
+
 leave_desk_open() {
-  local approve link='' page sorts
+  local approve link page sorts
   say
   say "Some requests need manual action, such as an approval, a correction or the delivery of an export."
   say "The privacy team handles them in the desk (the web console):"
@@ -23,16 +38,7 @@ leave_desk_open() {
   await_state "$request" ready
 
   say "\$ $open_desk"
-  : >"$work/desk"
-  kubectl domicile desk consumers --as-account privacy-lead --namespace records >"$work/desk" 2>&1 &
-  forwards+=($!)
-  for _ in $(seq 300); do
-    link=$(grep -o 'http://127.0.0.1:.*' "$work/desk") && break
-    kill -0 "${forwards[-1]}" 2>/dev/null || break
-    sleep 0.1
-  done
-  [[ -n $link ]] || die "failed to open the desk: $(cat "$work/desk")"
-  look() { curl --silent --show-error --fail --location --max-time 60 --cookie-jar "$work/cookies" --cookie "$work/cookies" "$1"; }
+  open_desk_session
   page=$(look "$link")
   sorts=$(grep -o '>[A-Z][^<>:]* <b>[1-9][0-9,+]*' <<<"$page" | sed 's/^>//; s/ <b>/: /' | paste --serial --delimiters=';' | sed 's/;/; /g')
   say "$sorts"

@@ -119,10 +119,15 @@ use_testbed() {
   PATH=$(dirname "$KUBECONFIG")/bin:$PATH
 }
 
-# load_object_store MINIO: builds an image from that binary, with the tag that config/everywhere uses, and loads it on every node.
+# load_program BINARY PATH MANIFEST: builds an image with the binary at PATH and the tag that the manifest uses, and loads it on every node.
+load_program() {
+  local name=${2##*/} tag libraries
+  tag=$(sed -n 's/^ *image: //p' "$3")
+  mapfile -t libraries < <(ldd "$1" 2>/dev/null | sed -n 's|^[^/]*\(/[^ ]*\) (0x.*|--library=\1|p')
+  testbed image --binary "$1" --path "$2" "${libraries[@]}" --tag "$tag" --out "$CACHE/img/$name.tar"
+  step "load the image of $name on every node" testbed load "$CACHE/img/$name.tar"
+}
+
 load_object_store() {
-  local tag
-  tag=$(sed -n 's/^ *image: \(.*minio.*\)/\1/p' config/everywhere/photos.yaml)
-  testbed image --binary "$1" --path /usr/bin/minio --tag "$tag" --out "$CACHE/img/minio.tar"
-  step "load the MinIO image on every node" testbed load "$CACHE/img/minio.tar"
+  load_program "$1" /usr/bin/minio config/everywhere/photos.yaml
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
-use domicile_image::ImageConfig;
+use domicile_image::{ImageConfig, Layer, LayerEntry};
 use domicile_testbed::api_server::ApiServer;
 use domicile_testbed::faults::Partition;
 use domicile_testbed::layout::Layout;
@@ -113,7 +113,7 @@ enum Command {
         /// Name of the binary, such as kubectl, helm or etcd.
         name: String,
     },
-    /// Build a container image archive from a statically linked binary.
+    /// Build a container image archive from a binary.
     Image {
         /// Binary to add to the image.
         #[arg(long)]
@@ -121,6 +121,9 @@ enum Command {
         /// Path of the binary in the image. Defaults to its file name in /usr/local/bin.
         #[arg(long)]
         path: Option<String>,
+        /// Shared library that the binary needs, added at the same absolute path. Can be repeated.
+        #[arg(long = "library")]
+        libraries: Vec<String>,
         /// Name and tag of the image.
         #[arg(long)]
         tag: String,
@@ -302,6 +305,7 @@ async fn execute(command: Command) -> Result<()> {
         Command::Image {
             binary,
             path,
+            libraries,
             tag,
             out,
         } => {
@@ -311,7 +315,16 @@ async fn execute(command: Command) -> Result<()> {
                 .to_string_lossy();
             let path = path.unwrap_or_else(|| format!("/usr/local/bin/{name}"));
             let config = ImageConfig::for_binary(&path);
-            let summary = domicile_image::write_binary_image(&out, &tag, &binary, &path, &config)?;
+            let mut entries = domicile_image::binary_layer(&binary, &path)?;
+            entries.extend(libraries.iter().map(|file| {
+                LayerEntry::HostFile(file.trim_start_matches('/').into(), 0o755, file.into())
+            }));
+            let layer = out.with_extension(format!("layer-{}", std::process::id()));
+            std::fs::create_dir_all(out.parent().context("--out is not a file")?)?;
+            domicile_image::write_layer(&layer, &entries)?;
+            let layers = [Layer::open(&layer, domicile_image::host_architecture())?];
+            let summary = domicile_image::write_archive(&out, &tag, &layers, &config)?;
+            std::fs::remove_file(layer)?;
             println!("{} {}", summary.name, summary.digest);
             Ok(())
         }
