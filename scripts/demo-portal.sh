@@ -48,7 +48,7 @@ verify_mailbox() { # QUERY
   visit "/$1" --data-urlencode "email=$address" >/dev/null
   code=$(await_email 'Your code is [0-9]{8}')
   say "  Email: $code"
-  visit "/code$1" --data "code=${code##* }" >/dev/null
+  visit "/code$1" --data-urlencode "email=$address" --data "code=${code##* }" >/dev/null
 }
 
 # Submits one of the desk's forms for the request, and prints the resulting page.
@@ -73,7 +73,8 @@ show_portal() {
 
   say "A consumer enters $address in the portal, types the emailed code, and asks for a copy of their data:"
   verify_mailbox ''
-  request=$(visit /request --data regime=us-ca-ccpa --data kind=access | sed -n 's/.*class="reference"[^>]*>\([^<]*\).*/\1/p')
+  request=$(visit /request --data-urlencode "email=$address" --data regime=us-ca-ccpa --data kind=access |
+    sed -n 's/.*class="reference"[^>]*>\([^<]*\).*/\1/p')
   [[ -n $request ]] || die "the portal did not confirm the request"
   say "  Request $request"
 

@@ -152,7 +152,7 @@ async fn request_needs_a_code_and_keeps_its_input() {
         let audit_log = superuser
             .query_one("SELECT string_agg(entry, '') FROM ledger.audit_entry", &[])
             .await;
-        let token = visitor.cookie.split_once('=').unwrap().1;
+        let token = between(&visitor.cookie, "=", ".");
         for output in [
             audit_log.unwrap().get(0),
             portal.portal_output().await,
@@ -237,16 +237,51 @@ async fn limits_refuse_and_show_the_other_methods() {
         assert_eq!(own_account.get("/v1/requests").await.status, 403);
 
         let mut guesser = portal.visitor();
-        guesser.cookie = format!("__Host-session={}", "0".repeat(64));
+        guesser.cookie = format!("__Host-session={}.{}", "0".repeat(64), hex::encode("g@mail.test"));
         for _ in 0..60 {
-            assert_eq!(guesser.post("/code", &[("code", "1")]).await.0, 410);
+            assert_eq!(guesser.post("/code", &[("code", "1"), ("email", "g@mail.test")]).await.0, 410);
         }
-        assert_refused(guesser.post("/code", &[("code", "1")]).await, 429, "too many requests");
+        assert_refused(guesser.post("/code", &[("code", "1"), ("email", "g@mail.test")]).await, 429, "too many requests");
 
         portal.gateway.stop.cancel();
         wait_until("the gateway has stopped", async || portal.gateway.task.is_finished()).await;
         portal.worker = None;
         assert_refused(visitor.post("/code", &[("code", "1")]).await, 503, "safe to try again");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_older_tab_does_not_act_for_the_session_of_a_newer_one() {
+    with_timeout(async {
+        let ledger = GatewayFixture::new().await;
+        let portal = PortalFixture::start(&ledger, workflow(&ledger), 1_000).await;
+        let mut older = portal.verified_visitor("a@mail.test", None).await;
+        older.cookie = portal.verified_visitor("b@mail.test", None).await.cookie;
+        let (status, page) = older
+            .post("/request", &[("regime", "eu-gdpr"), ("kind", "deletion")])
+            .await;
+        assert!(
+            status == 410 && page.contains("value=\"a@mail.test\""),
+            "{page}"
+        );
+        assert_eq!(
+            portal.staff().get("/v1/requests").await.body["items"],
+            json!([])
+        );
+
+        let mut tabs = Vec::new();
+        for email in ["a@mail.test", "b@mail.test"] {
+            let id = portal
+                .ready_request(email, fixture::sample_frames(email))
+                .await;
+            portal.release(&id).await;
+            tabs.push(portal.verified_visitor(email, Some(&id)).await);
+        }
+        assert!(tabs[1].download().await.is_ok());
+        tabs[0].cookie = tabs[1].cookie.clone();
+        assert_eq!(tabs[0].download().await, Err(410));
+        assert_eq!(tabs[0].post("/received", &[]).await.0, 410);
     })
     .await;
 }

@@ -9,12 +9,9 @@ use domicile_requests::notices::Recipient;
 use rand::Rng as _;
 use serde_json::{Value, json};
 
-use super::visit::{SESSION_COOKIE, Visit};
+use super::visit::{Visit, session_cookie};
 use super::{KINDS, PURPOSES, Screen};
 use crate::gateway_client::{Call, Failure};
-
-/// Covers a code's 15 minutes and its session's 30, and lets the page survive a closed browser.
-const COOKIE_SECONDS: u32 = 45 * 60;
 
 /// Returns the screen on which the visitor asks for a code.
 fn first_screen(visit: &Visit) -> Screen {
@@ -27,7 +24,7 @@ fn first_screen(visit: &Visit) -> Screen {
 
 /// Shows a form again, or the first screen if the visitor needs a new code.
 fn retry(visit: &Visit, screen: Screen, failure: Failure) -> Response {
-    let screen = if failure == Failure::Expired {
+    let screen = if matches!(failure, Failure::Expired | Failure::ExportGone) {
         first_screen(visit)
     } else {
         screen
@@ -104,9 +101,13 @@ fn regime(visit: &Visit) -> Result<&str, Failure> {
 pub(super) async fn send_code(mut visit: Visit) -> Response {
     // A new token for each code, so that nobody can plant one.
     let token = hex::encode(rand::rng().random::<[u8; 32]>());
-    let cookie = format!(
-        "{SESSION_COOKIE}={token}; Max-Age={COOKIE_SECONDS}; Path=/; Secure; HttpOnly; SameSite=Lax"
-    );
+    let cookie = match visit.export {
+        Some(id) => session_cookie(&token, &id.to_string()),
+        None => {
+            visit.address = visit.field("email").trim().to_owned();
+            session_cookie(&token, &visit.address)
+        }
+    };
     visit.session = Some(token);
     let queued = async {
         let (call, body) = match visit.export {

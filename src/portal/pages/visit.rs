@@ -21,7 +21,9 @@ use crate::gateway_client::{Call, Failure};
 use crate::texts::{Design, RESIDENCE_PREFIX};
 
 /// The prefix keeps other sites under the company's domain from setting the cookie.
-pub(super) const SESSION_COOKIE: &str = "__Host-session";
+const SESSION_COOKIE: &str = "__Host-session";
+/// Covers a code's 15 minutes and its session's 30, and lets the page survive a closed browser.
+const COOKIE_SECONDS: u32 = 45 * 60;
 /// The fields of a request form, which follow the visitor through a new verification.
 const DRAFT_FIELDS: [&str; 3] = ["regime", "kind", "message"];
 
@@ -31,9 +33,12 @@ pub(super) struct Visit {
     pub(super) portal: Arc<Portal>,
     pub(super) design: Arc<Design>,
     pub(super) language: String,
-    /// The request whose link the visitor followed. It only selects pages: the session decides what is served.
+    /// The request whose link the visitor followed. The gateway serves what the session is for, whatever this says.
     pub(super) export: Option<Uuid>,
+    /// The token in the cookie, if that is for this page's address or export.
     pub(super) session: Option<String>,
+    /// The address that the session is for. Empty for an export.
+    pub(super) address: String,
     /// The form, or for a GET the query.
     fields: Fields,
     pub(super) is_form: bool,
@@ -58,21 +63,21 @@ impl FromRequest<Arc<Portal>> for Visit {
             .get_all(header::COOKIE)
             .iter()
             .filter_map(|value| value.to_str().ok());
-        let session = cookies.flat_map(|line| line.split(';')).find_map(|cookie| {
+        let cookie = cookies.flat_map(|line| line.split(';')).find_map(|cookie| {
             cookie
                 .trim()
                 .strip_prefix(SESSION_COOKIE)?
                 .strip_prefix('=')
         });
+        let cookie = cookie.and_then(parse_cookie);
         let mut visit = Self {
             portal: portal.clone(),
             language: negotiate_language(&offered, find(&query, "lang"), accepted)
                 .unwrap_or(DEFAULT_LANGUAGE)
                 .to_owned(),
             export: find(&query, "export").and_then(|id| id.parse().ok()),
-            session: session
-                .filter(|token| token.len() == 64 && hex::decode(token).is_ok())
-                .map(str::to_owned),
+            session: None,
+            address: String::new(),
             fields: Vec::from_iter(query.into_iter().filter(|(name, _)| name == "delayed")),
             is_form: request.method() == Method::POST,
             peer: request
@@ -108,8 +113,33 @@ impl FromRequest<Arc<Portal>> for Visit {
                 }
             }
         }
+        // All tabs share the cookie, so an older tab's form must not act for the address or export of a newer one.
+        if let Some((token, owner)) = cookie {
+            let is_own = match visit.export {
+                Some(id) => owner == id.to_string(),
+                None => owner.contains('@') && (!visit.is_form || owner == visit.field("email")),
+            };
+            visit.session = is_own.then_some(token);
+            if is_own && visit.export.is_none() {
+                visit.address = owner;
+            }
+        }
         Ok(visit)
     }
+}
+
+/// Returns the cookie for a token and its owner, which is an address or the ID of an export.
+pub(super) fn session_cookie(token: &str, owner: &str) -> String {
+    let owner = hex::encode(owner);
+    format!(
+        "{SESSION_COOKIE}={token}.{owner}; Max-Age={COOKIE_SECONDS}; Path=/; Secure; HttpOnly; SameSite=Lax"
+    )
+}
+
+fn parse_cookie(value: &str) -> Option<(String, String)> {
+    let (token, owner) = value.split_once('.')?;
+    let owner = String::from_utf8(hex::decode(owner).ok()?).ok()?;
+    (token.len() == 64 && hex::decode(token).is_ok()).then(|| (token.to_owned(), owner))
 }
 
 fn find<'a>(fields: &'a Fields, name: &str) -> Option<&'a str> {

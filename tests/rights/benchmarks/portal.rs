@@ -172,7 +172,11 @@ async fn flood(template: Vec<Visitor>) {
         schedule.tick().await;
         posts.spawn(async move {
             let email = format!("{}@mail.test", rand::random::<u64>());
-            visitor.cookie = format!("__Host-session={}", hex::encode(rand::random::<[u8; 32]>()));
+            visitor.cookie = format!(
+                "__Host-session={}.{}",
+                hex::encode(rand::random::<[u8; 32]>()),
+                hex::encode(&email)
+            );
             let fields = [
                 ("email", &*email),
                 ("code", "12345678"),

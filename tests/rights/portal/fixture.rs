@@ -49,6 +49,7 @@ pub fn workflow(ledger: &GatewayFixture) -> Workflow {
     let system = json!({"type": "PostgreSQL", "erase": [{"table": "customer", "where": {"email": "email"}}]});
     workflow.targets.truncate(1);
     workflow.targets[0].system = serde_json::from_value(system).unwrap();
+    workflow.targets[0].settle_seconds = 0;
     workflow.has_desk = true;
     workflow
 }
@@ -160,6 +161,7 @@ impl<'a> PortalFixture<'a> {
             url: self.url.clone(),
             address: Ipv4Addr::from_bits(0x0a00_0000 | rand::random::<u32>() >> 8),
             cookie: String::new(),
+            tab: (String::new(), None),
         }
     }
 
@@ -325,12 +327,17 @@ pub struct Visitor {
     url: String,
     address: Ipv4Addr,
     pub cookie: String,
+    /// The address and the export that the forms of the visitor's tab repeat.
+    tab: (String, Option<String>),
 }
 
 impl Visitor {
     pub async fn send(&mut self, path: &str, fields: &[(&str, &str)]) -> reqwest::Response {
+        let export = self.tab.1.as_ref().filter(|_| !path.contains('?'));
+        let path = export.map_or(path.to_owned(), |id| format!("{path}?export={id}"));
         let body = url::form_urlencoded::Serializer::new(String::new())
             .extend_pairs(fields)
+            .append_pair("email", &self.tab.0)
             .finish();
         let request = self
             .http
@@ -341,6 +348,14 @@ impl Visitor {
             .header("cookie", &self.cookie);
         let response = request.body(body).send().await.unwrap();
         if let Some(cookie) = response.headers().get("set-cookie") {
+            let email = fields
+                .iter()
+                .find(|(name, _)| *name == "email")
+                .map_or("", |(_, value)| value);
+            self.tab = (
+                email.to_owned(),
+                path.strip_prefix("/?export=").map(str::to_owned),
+            );
             cookie
                 .to_str()
                 .unwrap()
