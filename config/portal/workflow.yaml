@@ -28,4 +28,5 @@ spec:
     target: accounts
     table: customer
     where: {email: email}
+    compare: [{column: email, like: AnyCase}]
     yields: {customerId: id}
