@@ -13,17 +13,22 @@ use crate::actions::Letter;
 /// as a field of the letter's events.
 pub const SENDGRID_MESSAGE_ID_ARGUMENT: &str = "domicile_message_id";
 
-/// Returns the `Message-ID` of a letter, which is the same for every attempt to send it.
+/// Returns the `Message-ID` of a letter, which is the same for every attempt to send it. Only a download
+/// link gets a new one, because staff can send it again, and mail providers hide repeated IDs.
 #[must_use]
-pub fn format_message_id(request_id: Uuid, letter: Letter, domain: &str) -> String {
-    format!("<{request_id}.{}@{domain}>", letter.notice_name())
+pub fn format_message_id(request_id: Uuid, letter: Letter, now: Timestamp, domain: &str) -> String {
+    match letter {
+        Letter::Release => format!("<{request_id}.release.{}@{domain}>", now.as_millisecond()),
+        _ => format!("<{request_id}.{}@{domain}>", letter.notice_name()),
+    }
 }
 
 /// Reverses [`format_message_id`]. Ignores the domain, because the sender may have changed since.
 #[must_use]
 pub fn parse_message_id(text: &str) -> Option<(Uuid, Letter)> {
     let (local_part, _) = text.trim().trim_start_matches('<').split_once('@')?;
-    let (request_id, name) = local_part.split_once('.')?;
+    let mut parts = local_part.split('.');
+    let (request_id, name) = parts.next().zip(parts.next())?;
     let mut letters = [
         Letter::Receipt,
         Letter::Extension,

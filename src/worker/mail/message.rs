@@ -32,7 +32,12 @@ impl Composer<'_> {
             None => letter.body.clone(),
         };
         let subject = format!("{} ({id})", self.templates.subject());
-        let message_id = format_message_id(id, notice.letter, self.from.email.domain());
+        let message_id = format_message_id(
+            id,
+            notice.letter,
+            notice.claimed_at,
+            self.from.email.domain(),
+        );
         let message = self.build(&recipient, subject, message_id, notice.claimed_at, body)?;
         Ok((message, letter))
     }
