@@ -104,8 +104,8 @@ impl DiscoverCommand {
         match (&self.check, &self.dry_run, &self.update) {
             (Some(path), ..) => self.check_drift(path).await,
             (_, Some(path), _) => self.count_rows(path).await,
-            (.., Some(path)) => self.update_file(path).await,
-            _ => self.print_draft().await,
+            (.., Some(path)) => Box::pin(self.update_file(path)).await,
+            _ => Box::pin(self.print_draft()).await,
         }
     }
 

@@ -161,7 +161,7 @@ impl EncryptedCode {
     }
 }
 
-/// Removes the case and the `+tag`, with which a stranger could evade the limit of a mailbox.
+/// Removes the case and the `+tag`, with which a visitor could evade the limit of a mailbox.
 fn without_variations(address: &str) -> String {
     let (local_part, domain) = address.split_once('@').unwrap_or((address, ""));
     let user = local_part.split('+').next().unwrap_or_default();

@@ -68,7 +68,7 @@ impl fmt::Display for ExportOmission {
         match &self.name {
             Some(name) => write!(f, "{name} ({}): ", self.target)?,
             None if matches!(self.cause, OmissionCause::Partial { .. }) => {
-                write!(f, "The data in {}: ", self.target)?
+                write!(f, "The data in {}: ", self.target)?;
             }
             None => write!(f, "All data in {}: ", self.target)?,
         }

@@ -48,7 +48,7 @@ pub struct Session {
 /// Email a code to a visitor.
 ///
 /// The code is valid for 15 minutes and five attempts, and only with the token of this call. Repeating the call with the same token sends
-/// no second email. The response is the same for customers and strangers, and for known and unknown exports.
+/// no second email. The response is the same for known and unknown addresses and exports.
 #[utoipa::path(
     post, path = "/v1/portal/codes", tag = "portal", operation_id = "sendCode",
     params(("Portal-Session" = String, Header, description = "A new token: 32 random bytes in hexadecimal, which only this visitor gets")),
