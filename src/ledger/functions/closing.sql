@@ -105,6 +105,17 @@ DECLARE
     has_omissions boolean := EXISTS (SELECT FROM ledger.omission);
     tracks_response boolean := final_state NOT IN ('withdrawn', 'unreadable') AND EXISTS (SELECT FROM ledger.response_tracking t WHERE t.enabled);
 BEGIN
+    -- The data subject is still owed an export that an erasure overtakes, so that copy stays, and the evidence says so.
+    IF final_state = 'closed' AND EXISTS (SELECT FROM ledger.request r WHERE r.kind = 'access') THEN
+        UPDATE ledger.step s SET evidence = s.evidence || '{"staysInExport": true}'
+        WHERE s.request = ANY (ARRAY(
+            SELECT own.request FROM ledger.subject_index own WHERE own.request = ANY (request_ids) AND EXISTS (
+                SELECT FROM ledger.subject_index other
+                CROSS JOIN LATERAL (SELECT r.kind, r.state FROM ledger.request r WHERE r.id = other.request OFFSET 0) r
+                WHERE other.search_hash = own.search_hash AND other.request <> own.request AND r.kind = 'access' AND r.state <> 'awaiting-approval'
+                OFFSET 0)))
+            AND s.queue > 0 AND s.outcome <> 'retired';
+    END IF;
     WITH inserted AS (
         INSERT INTO ledger.closed (id, kind, regimes, channel, state, received_at, submitted_at, acknowledge_by, answer_by,
                                    extended_to, extension_reason, subject, idempotency, content, purposes, source, steps,

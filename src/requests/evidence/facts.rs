@@ -136,6 +136,7 @@ facts! {
     BackupsSuspended(String), backups_suspended, "staysInBackups", "data remains in backups";
     BackupResidueDays(u32), backup_residue_days, "unreadableInBackupsAfterDays", "days until the data is unreadable in backups";
     RetainedVolumes(Vec<String>), retained_volumes, "staysInVolumes", "volumes that still hold the data";
+    UndeliveredExport(bool), undelivered_export, "staysInExport", "data remains in the export of an open access request";
     FreeSpaceResidue(Vec<String>), free_space_residue, "mayStayInFreeSpaceOf", "may stay in free space of";
     RewriteDays(u32), rewrite_days, "tablesRewrittenWithinDays", "days until large tables are rewritten";
     StatementLogs(String), statement_logs, "mayStayInLogs", "data may remain in logs";

@@ -12,7 +12,7 @@ const RELEASED: &str = r#"[
       "notedForRestores": "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11", "sharedRowsKeptIn": ["a"], "cannotHold": ["b"],
       "rowKeys": {"id": "1"}}],
    "probed": {"readAt": "2027-01-01T00:00:02Z", "readFrom": "primary", "standbys": {"showIt": 1, "awayOrBehind": 0},
-     "staysInVolumes": ["v"], "staysInBackups": "text", "unreadableInBackupsAfterDays": 9, "backups": "text",
+     "staysInVolumes": ["v"], "staysInExport": true, "excludedInReview": true, "staysInBackups": "text", "unreadableInBackupsAfterDays": 9, "backups": "text",
      "tablesRewrittenWithinDays": 9, "mayStayInLogs": "a",
      "mayStayInFreeSpaceOf": ["a"], "mayStillBeShownBy": ["v"], "notSearchedBy": {"a": ["email"]}}},
   {"standbys": "text", "residue": "text", "mayStillBeShownBy": "text", "replicas": "text", "binaryLogs": "text"},

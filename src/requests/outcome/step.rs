@@ -159,6 +159,7 @@ impl StepOutcome {
                 }
                 BackupsSuspended(_) => self.leave_unbounded("suspended backups"),
                 RetainedVolumes(_) => self.leave_unbounded("retained volumes"),
+                UndeliveredExport(_) => self.leave_unbounded("undelivered export"),
                 StatementLogs(_) => self.leave_unbounded("database logs"),
                 FreeSpaceResidue(_) => self.leave_unbounded("free space of tables"),
                 StaleViews(_) | StaleViewsUnknown(_) => self.leave_unbounded("materialized views"),

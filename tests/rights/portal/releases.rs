@@ -1,10 +1,14 @@
 //! Tests the review and release of exports, and what counts as the response.
 
+use std::time::Duration;
+
 use domicile::ledger::encryption::Keyring;
 use serde_json::{Value, json};
 
 use super::fixture::{PortalFixture, between, sample_frames, unzip, workflow};
+use crate::claiming::Claiming as _;
 use crate::gateway::fixture::GatewayFixture;
+use crate::ledger::absent_result;
 use crate::servers::wait_until;
 use crate::with_timeout;
 
@@ -131,7 +135,7 @@ async fn only_a_release_that_was_sent_counts_as_the_response() {
 
         let mut visitor = portal.verified_visitor(EMAIL, Some(id)).await;
         assert_eq!(visitor.post("/received", &[]).await.0, 409);
-        let bounce = json!({"messageId": format!("<{id}.release@company.test>")});
+        let bounce = json!({"messageId": between(&letter, "Message-ID: ", "\n")});
         assert_eq!(
             portal.staff().post("/v1/bounces", &bounce).await.status,
             200
@@ -141,6 +145,8 @@ async fn only_a_release_that_was_sent_counts_as_the_response() {
             (json!([1, 1, 1, 1]), Err(410))
         );
         portal.release(id).await;
+        let again = portal.inbox.wait_for(EMAIL, "/exports/").await;
+        assert_ne!(bounce["messageId"], between(&again, "Message-ID: ", "\n"));
         assert_eq!(portal.act(id, "revoke-release").await, 200);
         assert_eq!(
             (pending(&portal).await, visitor.download().await),
@@ -265,6 +271,39 @@ async fn released_exports_survive_upgrades_and_key_changes_and_expire() {
             assert_eq!(query(&portal, &format!("SELECT late FROM ledger.report_attributes('{{{id}}}', NULL, NULL)")).await, false);
             assert!(!portal.desk_page(&format!("/requests/{id}"), None).await.text.contains("class=\"late\""));
         }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deletion_promises_no_date_while_the_subject_has_an_export() {
+    with_timeout(async {
+        let ledger = GatewayFixture::new().await;
+        let portal = PortalFixture::start(&ledger, workflow(&ledger), 1_000).await;
+        let (worker, target) = (ledger.worker(), &portal.mail.workflow.targets[0]);
+        let export = portal.ready_request(EMAIL, sample_frames(EMAIL)).await;
+        for (email, places) in [
+            ("other@mail.test", json!([])),
+            (EMAIL, json!(["undelivered export"])),
+        ] {
+            let deletion = json!({"kind": "deletion", "identifiers": {"email": email}});
+            let id = portal.staff().submit(None, &deletion).await.id();
+            let claimed = worker
+                .claim_erasures(&target.name, "here", "w", 1, Duration::from_secs(60))
+                .await
+                .unwrap();
+            let mut result = absent_result(&claimed[0]);
+            result.rules_digest = Some(target.rules_digest().into());
+            worker.finish_steps(&[result]).await.unwrap();
+            let view = portal.view(&id).await;
+            assert_eq!(view["outcome"]["unboundedResidue"], places, "{view}");
+        }
+        portal
+            .inbox
+            .wait_for(EMAIL, "Residual copies may remain")
+            .await;
+        // The data subject is still owed the copy.
+        assert_eq!(portal.view(&export).await["state"], "ready");
     })
     .await;
 }
