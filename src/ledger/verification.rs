@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use domicile_requests::notices::{NoticeFailure, Recipient};
+use jiff::Timestamp;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::Row;
@@ -53,7 +54,7 @@ const CODE_DELAY_QUERY: Query = Query {
     timeout: TIMEOUT,
 };
 const CLAIM_QUERY: Query = Query {
-    sql: "SELECT token_hash, ciphertext, request, epoch, wrapped_key, recipient FROM worker.claim_codes($1)",
+    sql: "SELECT token_hash, ciphertext, request, epoch, wrapped_key, recipient, now() FROM worker.claim_codes($1)",
     types: &[Type::INT4],
     timeout: TIMEOUT,
 };
@@ -198,6 +199,8 @@ pub struct ClaimedCode {
 
 /// Has no `Debug`, so that it cannot be logged.
 pub struct CodeEmail {
+    /// The time of the claim, by the ledger's clock.
+    pub claimed_at: Timestamp,
     pub recipient: Recipient,
     pub code: String,
     pub language: Option<String>,
@@ -301,12 +304,14 @@ fn decode_claim(row: &Row, keyring: &Keyring) -> Result<ClaimedCode, LedgerError
         }
         None => Err(NoticeFailure::NoAddress),
     };
+    let claimed_at = row.try_get(6)?;
     let secrets = session.decrypt(keyring, row.try_get(1)?);
     let email = secrets
         .map_err(|_| NoticeFailure::KeyUnavailable)
         .and_then(|secrets| {
             let address = secrets.address.as_deref().and_then(Recipient::parse);
             Ok(CodeEmail {
+                claimed_at,
                 recipient: address.map_or(export_recipient, Ok)?,
                 code: secrets.code,
                 language: secrets.language,

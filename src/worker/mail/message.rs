@@ -13,7 +13,6 @@ use jiff::Timestamp;
 use lettre::Message;
 use lettre::message::header::{HeaderName, HeaderValue};
 use lettre::message::{Mailbox, SinglePart};
-use uuid::Uuid;
 
 pub struct Composer<'a> {
     pub from: Mailbox,
@@ -49,12 +48,16 @@ impl Composer<'_> {
             .ok_or(NoticeFailure::Incomplete)?;
         let language = self.select_language(email.language.as_deref());
         let body = code::render(&self.templates, language, &email.code, portal_url);
-        let message_id = format!("<{}.code@{}>", Uuid::now_v7(), self.from.email.domain());
+        let message_id = format!(
+            "<{:032x}.code@{}>",
+            rand::random::<u128>(),
+            self.from.email.domain()
+        );
         self.build(
             &email.recipient,
             self.templates.subject().to_owned(),
             message_id,
-            Timestamp::now(),
+            email.claimed_at,
             body,
         )
     }
