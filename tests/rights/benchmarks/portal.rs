@@ -15,7 +15,7 @@ use tokio::time::{Instant, interval};
 use super::env_or;
 use crate::gateway::fixture::{GatewayFixture, WORKFLOW};
 use crate::ledger::failover_pair::FailoverPair;
-use crate::portal::fixture::{PortalFixture, Visitor, reference, workflow};
+use crate::portal::fixture::{PortalClient, PortalFixture, reference, workflow};
 use crate::postgres_server::connect;
 use crate::servers::wait_until;
 
@@ -42,7 +42,7 @@ fn row(name: &str, unit: &str, samples: &[f64]) -> BenchResult {
 
 /// Submits a form again for as long as the page says that this is safe.
 async fn insist(
-    visitor: &mut Visitor,
+    visitor: &mut PortalClient,
     path: &str,
     fields: &[(&str, &str)],
     expected: u16,
@@ -165,7 +165,7 @@ pub async fn code() -> BenchResult {
 }
 
 /// Sends 500 forms a second, each from a new address: a third each ask for a code, guess one, and opt out.
-async fn flood(template: Vec<Visitor>) {
+async fn flood(template: Vec<PortalClient>) {
     let mut schedule = interval(Duration::from_millis(2));
     let mut posts = tokio::task::JoinSet::new();
     for (n, mut visitor) in template.into_iter().enumerate() {

@@ -155,8 +155,8 @@ impl<'a> PortalFixture<'a> {
     }
 
     /// Returns a visitor with an IP address of their own.
-    pub fn visitor(&self) -> Visitor {
-        Visitor {
+    pub fn visitor(&self) -> PortalClient {
+        PortalClient {
             http: self.http.clone(),
             url: self.url.clone(),
             address: Ipv4Addr::from_bits(0x0a00_0000 | rand::random::<u32>() >> 8),
@@ -276,7 +276,7 @@ impl<'a> PortalFixture<'a> {
     }
 
     /// Returns a visitor with a session for an export, or else for submitting requests.
-    pub async fn verified_visitor(&self, email: &str, export: Option<&str>) -> Visitor {
+    pub async fn verified_visitor(&self, email: &str, export: Option<&str>) -> PortalClient {
         let mut visitor = self.visitor();
         let path = export.map_or("/".to_owned(), |id| format!("/?export={id}"));
         assert_eq!(visitor.post(&path, &[("email", email)]).await.0, 303);
@@ -322,7 +322,7 @@ pub fn unzip(bytes: &[u8]) -> String {
 
 /// A browser without scripts, behind a trusted proxy.
 #[derive(Clone)]
-pub struct Visitor {
+pub struct PortalClient {
     http: reqwest::Client,
     url: String,
     address: Ipv4Addr,
@@ -331,7 +331,7 @@ pub struct Visitor {
     tab: (String, Option<String>),
 }
 
-impl Visitor {
+impl PortalClient {
     pub async fn send(&mut self, path: &str, fields: &[(&str, &str)]) -> reqwest::Response {
         let export = self.tab.1.as_ref().filter(|_| !path.contains('?'));
         let path = export.map_or(path.to_owned(), |id| format!("{path}?export={id}"));

@@ -24,7 +24,7 @@ const ADDRESSES: [&str; 5] = [
 ];
 
 #[derive(Default)]
-struct Visitor {
+struct SessionModel {
     token: String,
     /// The index of the mailbox that the code was for.
     mailbox: usize,
@@ -36,7 +36,7 @@ struct Visitor {
 
 async fn call(
     portal: &PortalFixture<'_>,
-    visitor: &Visitor,
+    visitor: &SessionModel,
     path: &str,
     body: &Value,
 ) -> GatewayResponse {
@@ -91,7 +91,7 @@ async fn visitors_get_only_what_they_have_proved() {
             }
         }
         let mut rng = StdRng::seed_from_u64(env_or("SEED", 1).into());
-        let mut visitors: Vec<Visitor> = Vec::new();
+        let mut visitors: Vec<SessionModel> = Vec::new();
         let (mut downloads, mut submissions) = (0, 0);
         for step in 0..400 {
             let mailbox = rng.random_range(0..ADDRESSES.len());
@@ -100,7 +100,7 @@ async fn visitors_get_only_what_they_have_proved() {
             match if visitors.is_empty() { 0 } else { rng.random_range(0..20) } {
                 0..=1 => {
                     let token = hex::encode(rng.random::<[u8; 32]>());
-                    let mut visitor = Visitor { token, mailbox, is_for_export: rng.random(), ..Visitor::default() };
+                    let mut visitor = SessionModel { token, mailbox, is_for_export: rng.random(), ..SessionModel::default() };
                     let body = |n: usize| match visitor.is_for_export {
                         true => json!({"request": exports[n]}),
                         false => json!({"email": ADDRESSES[n]}),
