@@ -197,18 +197,25 @@ pub fn write_archive(
     Ok(ImageSummary { name, digest })
 }
 
-/// Writes the archive of an image for this machine's architecture that contains one static binary
-/// at `path`.
+/// Writes the archive of an image for this machine's architecture that contains one binary at
+/// `path`, and this machine's `libraries` at their own paths.
 pub fn write_binary_image(
     out: &Path,
     name: &str,
     binary: &Path,
     path: &str,
+    libraries: &[String],
     config: &ImageConfig,
 ) -> Result<ImageSummary> {
+    let mut entries = binary_layer(binary, path)?;
+    entries.extend(
+        libraries.iter().map(|file| {
+            LayerEntry::HostFile(file.trim_start_matches('/').into(), 0o755, file.into())
+        }),
+    );
     let staging = staging_dir(out)?;
     let file = staging.path().join("layer.tar");
-    write_layer(&file, &binary_layer(binary, path)?)?;
+    write_layer(&file, &entries)?;
     let layer = Layer::open(&file, host_architecture())?;
     write_archive(out, name, &[layer], config)
 }
@@ -298,10 +305,11 @@ mod tests {
         fs::write(&binary, b"code").unwrap();
         let config = ImageConfig::for_binary("/bin/program");
         let (a, b) = (dir.path().join("a.tar"), dir.path().join("b.tar"));
-        let first = write_binary_image(&a, "demo:1", &binary, "/bin/program", &config).unwrap();
+        let first =
+            write_binary_image(&a, "demo:1", &binary, "/bin/program", &[], &config).unwrap();
         let modified = fs::File::options().write(true).open(&binary).unwrap();
         modified.set_modified(std::time::UNIX_EPOCH).unwrap();
-        write_binary_image(&b, "demo:1", &binary, "/bin/program", &config).unwrap();
+        write_binary_image(&b, "demo:1", &binary, "/bin/program", &[], &config).unwrap();
         assert_eq!(fs::read(&a).unwrap(), fs::read(&b).unwrap());
         assert_eq!(first.name, "docker.io/library/demo:1");
         assert_eq!(inspect(&a).unwrap(), Some(first));

@@ -190,7 +190,7 @@ async fn build_pause() -> Result<PathBuf> {
             user: "65535".into(),
             ..ImageConfig::default()
         };
-        domicile_image::write_binary_image(&out, SANDBOX, &binary, "/pause", &config)?;
+        domicile_image::write_binary_image(&out, SANDBOX, &binary, "/pause", &[], &config)?;
         let _ = fs::remove_file(source);
         let _ = fs::remove_file(binary);
     }
@@ -244,6 +244,7 @@ fn build_tool_image(tool: &Tool, image: &str) -> Result<PathBuf> {
             image,
             &tool.path(name)?,
             &format!("/{name}"),
+            &[],
             &config,
         )?;
     }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
-use domicile_image::{ImageConfig, Layer, LayerEntry};
+use domicile_image::ImageConfig;
 use domicile_testbed::api_server::ApiServer;
 use domicile_testbed::faults::Partition;
 use domicile_testbed::layout::Layout;
@@ -315,16 +315,9 @@ async fn execute(command: Command) -> Result<()> {
                 .to_string_lossy();
             let path = path.unwrap_or_else(|| format!("/usr/local/bin/{name}"));
             let config = ImageConfig::for_binary(&path);
-            let mut entries = domicile_image::binary_layer(&binary, &path)?;
-            entries.extend(libraries.iter().map(|file| {
-                LayerEntry::HostFile(file.trim_start_matches('/').into(), 0o755, file.into())
-            }));
-            let layer = out.with_extension(format!("layer-{}", std::process::id()));
-            std::fs::create_dir_all(out.parent().context("--out is not a file")?)?;
-            domicile_image::write_layer(&layer, &entries)?;
-            let layers = [Layer::open(&layer, domicile_image::host_architecture())?];
-            let summary = domicile_image::write_archive(&out, &tag, &layers, &config)?;
-            std::fs::remove_file(layer)?;
+            let summary = domicile_image::write_binary_image(
+                &out, &tag, &binary, &path, &libraries, &config,
+            )?;
             println!("{} {}", summary.name, summary.digest);
             Ok(())
         }
