@@ -17,6 +17,7 @@
 //! - [`archive`], [`archive_stream`], [`audit_log_stream`], [`delivery`]: downloads and delivery
 //!   confirmation
 //! - [`backlog`], [`probes`], [`metrics`]: observability
+//! - `portal_monitor`: delayed codes and dead links
 //!
 //! The gateway is stateless: any number of replicas can run, and each can be killed at any time. It
 //! responds with 2xx only after the ledger's synchronous standbys have confirmed the change, and it
@@ -38,6 +39,7 @@ pub mod group_commit;
 mod json_diagnostics;
 pub mod limits;
 pub mod metrics;
+mod portal_monitor;
 pub mod preparation;
 pub mod probes;
 pub mod problem;
@@ -73,6 +75,7 @@ use domicile_shared::log_format::set_process_field;
 use frontend::Frontend;
 pub use frontend::ListenAddresses;
 use metrics::Metrics;
+use portal_monitor::PortalMonitor;
 use server::ServerPhase;
 
 /// Minimum interval between backlog counts. After a slow count, the interval is
@@ -281,6 +284,7 @@ async fn run_maintenance_loop(
     gateway: SharedGateway,
     counts_tx: watch::Sender<Option<Arc<RequestCounts>>>,
 ) {
+    let mut portal_monitor = PortalMonitor::default();
     loop {
         let ledger = gateway.settings.ledger();
         let started_at = tokio::time::Instant::now();
@@ -300,11 +304,7 @@ async fn run_maintenance_loop(
                 {
                     warn!(%error, "failed to record whether the ledger lacks legal holds");
                 }
-                // Also without a portal, so that its removal resolves the alert.
-                match ledger.code_delay().await {
-                    Ok(seconds) => gateway.metrics.set_code_delay(seconds),
-                    Err(error) => warn!(%error, "failed to read the delay of the portal's codes"),
-                }
+                portal_monitor.refresh(&gateway, &ledger).await;
                 if counts_tx.borrow().is_none() {
                     info!("connected to the ledger");
                 }

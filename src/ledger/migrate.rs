@@ -88,6 +88,7 @@ const MIGRATIONS: &[Migration] = &[
     (52, "complete_retirement", ""),
     (53, "list_filters", ""),
     (54, "portal", include_str!("migrations/0054_portal.sql")),
+    (55, "release_links", include_str!("migrations/0055_release_links.sql")),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

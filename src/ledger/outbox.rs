@@ -58,6 +58,8 @@ pub struct NoticeResult {
     pub reply_code: Option<u16>,
     /// Stored if the relay has accepted the letter.
     pub content: Option<SentLetter>,
+    /// The portal to which a release links.
+    pub portal_url: Option<String>,
 }
 
 impl Ledger {

@@ -35,8 +35,8 @@ const FINISH_QUERY: Query = Query {
     timeout: Duration::from_secs(5),
 };
 const REVOKE_QUERY: Query = Query {
-    sql: "SELECT worker.revoke_releases($1)",
-    types: &[Type::INT4],
+    sql: "SELECT gateway.revoke_dead_links($1, make_interval(secs => $2), $3)",
+    types: &[Type::TEXT, Type::FLOAT8, Type::INT4],
     timeout: Duration::from_secs(20),
 };
 
@@ -90,9 +90,15 @@ impl Ledger {
         parse_outcome(Some(&code))
     }
 
-    /// Revokes one batch of the releases that were not downloaded, and returns their number.
-    pub async fn revoke_releases(&self) -> Result<u64, LedgerError> {
-        self.query_count(&REVOKE_QUERY, &[&update_batch_size()])
+    /// Revokes one batch of the releases that were not downloaded and do not link to `portal_url`, and
+    /// returns their number. The caller has had that setting for `known_for`.
+    pub async fn revoke_dead_links(
+        &self,
+        portal_url: Option<&str>,
+        known_for: Duration,
+    ) -> Result<u64, LedgerError> {
+        let (seconds, max_rows) = (known_for.as_secs_f64(), update_batch_size());
+        self.query_count(&REVOKE_QUERY, &[&portal_url, &seconds, &max_rows])
             .await
     }
 }

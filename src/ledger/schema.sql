@@ -268,6 +268,8 @@ CREATE TABLE ledger.notice (
     extension_reason text,
     -- In an acknowledgment: the language that the data subject chose for all letters, if any.
     language text,
+    -- In a release that the relay has accepted: the URL of the portal to which it links.
+    portal_url text,
     PRIMARY KEY (request, letter),
     CHECK (state = ANY (ARRAY['queued'::text, 'accepted'::text, 'failed'::text, 'canceled'::text])),
     CHECK (failure ~ '^[a-z-]{1,32}$'::text),

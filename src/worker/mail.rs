@@ -148,6 +148,7 @@ impl MailLoop {
             }
             results.push(NoticeResult {
                 content,
+                portal_url: composer.portal_url.clone(),
                 ..to_result(notice, error)
             });
         }
@@ -168,5 +169,6 @@ fn to_result(notice: &ClaimedNotice, error: Option<SendError>) -> NoticeResult {
         failure: error.map(|error| error.failure),
         reply_code: error.and_then(|error| error.reply_code),
         content: None,
+        portal_url: None,
     }
 }

@@ -7,7 +7,6 @@
 //! - resume requests that were held open by an omission
 //! - close requests whose encryption keys are lost
 //! - expire exports that were not downloaded, and purge old requests
-//! - revoke the releases of exports if the workflow no longer has a portal
 //! - re-encrypt or delete the stored contact addresses of data subjects, and delete expired codes
 //! - re-encrypt legal holds and their requests
 //!
@@ -169,15 +168,6 @@ async fn purge_loop(ledger: &Ledger, workflow: watch::Receiver<Workflow>) {
     loop {
         // Jitter keeps workers that started together from purging at the same time.
         tokio::time::sleep(delay.mul_f64(0.5 + rand::random::<f64>())).await;
-        // Their links lead nowhere, so they must not count as responses.
-        while workflow.borrow().portal.is_none()
-            && let Ok(revoked @ 1..) = ledger.revoke_releases().await
-        {
-            warn!(
-                revoked,
-                "revoked the releases of exports because the workflow has no portal"
-            );
-        }
         match ledger.expire_exports().await {
             Ok(0) => {}
             Ok(expired) => info!(

@@ -109,7 +109,8 @@ BEGIN
     IF final_state = 'closed' AND EXISTS (SELECT FROM ledger.request r WHERE r.kind = 'access') THEN
         UPDATE ledger.step s SET evidence = s.evidence || '{"staysInExport": true}'
         WHERE s.request = ANY (ARRAY(
-            SELECT own.request FROM ledger.subject_index own WHERE own.request = ANY (request_ids) AND EXISTS (
+            SELECT own.request FROM ledger.subject_index own
+            WHERE own.request = ANY (ARRAY(SELECT r.id FROM ledger.request r WHERE r.id = ANY (request_ids) AND r.kind = 'deletion')) AND EXISTS (
                 SELECT FROM ledger.subject_index other
                 CROSS JOIN LATERAL (SELECT r.kind, r.state FROM ledger.request r WHERE r.id = other.request OFFSET 0) r
                 WHERE other.search_hash = own.search_hash AND other.request <> own.request AND r.kind = 'access' AND r.state <> 'awaiting-approval'

@@ -37,6 +37,7 @@ COMMENT ON COLUMN ledger.notice.deadline IS 'When the data subject must have the
 COMMENT ON COLUMN ledger.notice.due_at IS 'When a worker can next claim the letter: the end of a lease or a delay.';
 COMMENT ON COLUMN ledger.notice.accepted_at IS 'When the SMTP relay accepted the letter. Stays set after a bounce.';
 COMMENT ON COLUMN ledger.notice.language IS 'In an acknowledgment: the language that the data subject chose for all letters, if any.';
+COMMENT ON COLUMN ledger.notice.portal_url IS 'In a release that the relay has accepted: the URL of the portal to which it links.';
 COMMENT ON COLUMN ledger.notice.extended_to IS 'The deadline that takes effect if the relay accepts this extension notice in time.';
 COMMENT ON COLUMN ledger.omission.accepted IS 'The justification: a reason code, and free text in because. Null if not accepted.';
 COMMENT ON COLUMN ledger.purged_count.received IS 'The hour in which the requests were received.';

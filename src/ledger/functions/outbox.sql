@@ -132,10 +132,13 @@ BEGIN
     PERFORM ledger.require_quorum_commit();
     PERFORM FROM ledger.request WHERE id = ANY (request_ids) ORDER BY id FOR UPDATE;
     PERFORM FROM ledger.closed WHERE id = ANY (request_ids) ORDER BY id FOR UPDATE;
-    FOR result IN SELECT * FROM jsonb_to_recordset(results) AS given (request uuid, letter text, state text, failure text, reply_code smallint, content jsonb) LOOP
+    FOR result IN SELECT * FROM jsonb_to_recordset(results)
+        AS given (request uuid, letter text, state text, failure text, reply_code smallint, content jsonb, portal_url text)
+    LOOP
         UPDATE ledger.notice n
         SET state = result.state, failure = result.failure, reply_code = result.reply_code,
             accepted_at = CASE result.state WHEN 'accepted' THEN now() END,
+            portal_url = CASE WHEN result.state = 'accepted' AND n.letter = 'release' THEN result.portal_url END,
             due_at = now() + least(interval '5 seconds' * 2 ^ least(n.attempts, 10), interval '15 minutes')
         WHERE n.request = result.request AND n.letter = result.letter
             AND CASE WHEN result.state = 'accepted' AND n.letter <> 'release' THEN n.accepted_at IS NULL ELSE n.state = 'queued' END

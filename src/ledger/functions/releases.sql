@@ -96,12 +96,17 @@ BEGIN
 END
 $$;
 
--- Revokes up to `max_rows` releases that were not downloaded, and returns their number. Workers call this if the
--- workflow has no portal, so that the exports become tasks again.
-CREATE OR REPLACE FUNCTION worker.revoke_releases(max_rows integer) RETURNS integer
-LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+-- Revokes up to `max_rows` releases that were not downloaded and whose link no longer works, and returns their number.
+-- `current_url` is the portal that serves exports, or null if none does. The caller has known that for `known_for`, and
+-- later releases stay, because its configuration may be outdated. Workers can learn of a change some minutes later.
+CREATE OR REPLACE FUNCTION gateway.revoke_dead_links(current_url text, known_for interval, max_rows integer) RETURNS integer
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
     SELECT count(ledger.apply_action(released.id, 'Domicile', '{"act": "revoke-release"}')) FROM (
-        SELECT r.id FROM ledger.request r WHERE r.state = 'ready' AND ledger.is_released(r.id) AND NOT ledger.is_downloaded(r.id)
+        SELECT r.id FROM ledger.request r
+        WHERE r.state = 'ready' AND (
+            SELECT ledger.is_released(r.id) AND NOT ledger.is_downloaded(r.id) FROM ledger.notice n
+            WHERE n.request = r.id AND n.letter = 'release' AND (current_url IS NULL OR n.portal_url <> current_url)
+                AND n.queued_at < now() - known_for + interval '5 minutes')
         LIMIT max_rows FOR UPDATE SKIP LOCKED) released
 $$;
 

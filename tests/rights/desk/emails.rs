@@ -34,6 +34,7 @@ async fn finish_letter(ledger: &LedgerFixture, state: NoticeState) {
             .is_empty()
     );
     let result = NoticeResult {
+        portal_url: None,
         content: Some(SentLetter {
             language: "de".to_owned(),
             body: "Guten Tag".to_owned(),
@@ -60,6 +61,7 @@ async fn handle_late_bounce(fixture: &DeskFixture, id: uuid::Uuid, letter: Lette
         .unwrap();
     // The worker's result can arrive after the bounce.
     let result = NoticeResult {
+        portal_url: None,
         content: None,
         request: id,
         letter,

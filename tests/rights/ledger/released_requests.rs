@@ -274,6 +274,7 @@ async fn assert_letter_can_be_sent(fixture: &LedgerFixture) {
     let recipient = notice.recipient.as_ref().unwrap();
     assert_eq!(recipient.as_str(), address(EXPORTED));
     let accepted = NoticeResult {
+        portal_url: None,
         content: None,
         request: notice.request.id,
         letter: notice.letter,

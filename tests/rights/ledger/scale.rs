@@ -261,6 +261,29 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closing_a_deletion_finds_the_subjects_export_by_index() {
+    with_timeout(async {
+        const FINISH_SQL: &str = "SELECT worker.finish(array_agg(request), array_agg(lane), array_agg(lease), array_agg('done'::text), \
+                 '{}', '{}', array_agg('absent'::text), '{}', '{}', array_agg('{\"rows\": 1}'::jsonb)) \
+             FROM worker.claim('crm', 'here', 'w', 50, 30)";
+        let fixture = PostgresFixture::start(&[("autovacuum", "off")]).await;
+        let mut superuser = fixture.create_ledger("w").await;
+        seed_requests(&superuser, 0, 0, 5_000, 0).await;
+        superuser.batch_execute(SEED_SEARCH_HASHES_SQL).await.unwrap();
+        let add_exports = "UPDATE ledger.request SET kind = 'access' WHERE id > '00000000-0000-7000-8000-000000000800'";
+        for setup in [add_exports, "ANALYZE"] {
+            superuser.batch_execute(setup).await.unwrap();
+            let stats = measure_table_access(&mut superuser.client, FINISH_SQL).await;
+            for (table, expected) in [("request", 50..=500), ("subject_index", 50..=100)] {
+                let (_, scans, rows) = table_stats(&stats, table);
+                assert!(*scans == 0 && expected.contains(rows), "{stats:?}");
+            }
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn list_filters_read_only_the_requests_that_can_match() {
     with_timeout(async {
         // An automatic ANALYZE would change the query plans.

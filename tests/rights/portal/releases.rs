@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use domicile::api::names::rights::Role;
 use domicile::ledger::encryption::Keyring;
 use serde_json::{Value, json};
 
@@ -172,12 +173,6 @@ async fn only_a_release_that_was_sent_counts_as_the_response() {
             "a download that only started does not count"
         );
         assert_eq!(portal.act(id, "revoke-release").await, 200);
-        let restricted = ledger.start_gateway(&["--no-exports"]).await;
-        let refused = restricted
-            .client("lead-token")
-            .post(&format!("/v1/requests/{id}/release"), &json!({}))
-            .await;
-        assert_eq!(refused.problem_type(), "export-not-permitted");
         portal.release(id).await;
         assert_eq!(query(&portal, &chunks).await, 0);
         let released_at = query(&portal, &format!("ledger.release_time('{id}')")).await;
@@ -259,9 +254,6 @@ async fn released_exports_survive_upgrades_and_key_changes_and_expire() {
         assert_eq!(query(&portal, "SELECT min(epoch) FROM ledger.request").await, json!(tomorrow));
         assert!(portal.verified_visitor(EMAIL, Some(&downloaded)).await.download().await.unwrap().contains("Teapot"));
 
-        assert_eq!(worker.revoke_releases().await, Ok(1));
-        assert_eq!(portal.view(&ignored).await["releasedAt"], Value::Null);
-        portal.release(&ignored).await;
         portal.sql("UPDATE ledger.request SET answer_by = now() - interval '20 days', ready_at = now() - interval '20 days'").await;
         assert_eq!(worker.expire_exports().await, Ok(0));
         portal.sql("UPDATE ledger.notice SET queued_at = now() - interval '21 days', accepted_at = accepted_at - interval '21 days'").await;
@@ -271,6 +263,52 @@ async fn released_exports_survive_upgrades_and_key_changes_and_expire() {
             assert_eq!(query(&portal, &format!("SELECT late FROM ledger.report_attributes('{{{id}}}', NULL, NULL)")).await, false);
             assert!(!portal.desk_page(&format!("/requests/{id}"), None).await.text.contains("class=\"late\""));
         }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_release_whose_link_no_longer_works_becomes_a_task_again() {
+    with_timeout(async {
+        let ledger = GatewayFixture::new().await;
+        let mut portal = PortalFixture::start(&ledger, workflow(&ledger), 1_000).await;
+        let downloaded = portal.ready_request(EMAIL, sample_frames(EMAIL)).await;
+        portal.release(&downloaded).await;
+        let mut visitor = portal.verified_visitor(EMAIL, Some(&downloaded)).await;
+        visitor.download().await.unwrap();
+        drop(visitor);
+        let id = portal.ready_request(EMAIL, sample_frames(EMAIL)).await;
+        portal.release(&id).await;
+
+        // The last two come from gateways whose configuration is much older than the release.
+        let (client, hour) = (ledger.ledger_as(Role::Gateway), Duration::from_secs(3_600));
+        for (url, known_for) in [(Some(&*portal.url), Duration::ZERO), (Some("https://old.test"), hour), (None, hour)] {
+            assert_eq!(client.revoke_dead_links(url, known_for).await, Ok(0));
+        }
+
+        let await_task = async |portal: &PortalFixture<'_>| {
+            wait_until("the release is revoked", async || pending(portal).await[0] == 1).await;
+            assert_eq!(portal.view(&id).await["releasedAt"], Value::Null);
+            assert!(portal.view(&downloaded).await["releasedAt"].is_string());
+        };
+        let restricted = ledger.start_gateway(&["--no-exports"]).await;
+        await_task(&portal).await;
+        let path = format!("/v1/requests/{id}/release");
+        let refused = restricted.client("lead-token").post(&path, &json!({})).await;
+        assert_eq!(refused.problem_type(), "export-not-permitted");
+        drop(restricted);
+
+        let moved = json!({"url": "https://moved.test", "codesPerHour": 9});
+        portal.release(&id).await;
+        portal.mail.workflow.portal = serde_json::from_value(moved).unwrap();
+        portal.mail.configure(&json!({}));
+        await_task(&portal).await;
+
+        portal.sql("UPDATE ledger.notice SET state = 'accepted', portal_url = 'https://moved.test' WHERE letter = 'release'").await;
+        portal.mail.workflow.portal = None;
+        portal.mail.configure(&json!({}));
+        let _restarted = ledger.start_gateway(&[]).await;
+        await_task(&portal).await;
     })
     .await;
 }
