@@ -113,6 +113,7 @@ pub fn router(portal: Arc<Portal>) -> Router {
     Router::new()
         .route("/", get(flows::start).post(flows::send_code))
         .route("/exports/{id}", get(flows::export_link))
+        .route("/exports/{id}/", get(flows::export_link))
         .route("/code", get(flows::code_page).post(flows::check_code))
         .route(
             "/request",

@@ -135,6 +135,11 @@ async fn request_needs_a_code_and_keeps_its_input() {
             .post(format!("{}/opt-out", portal.url))
             .header("sec-fetch-site", "cross-site");
         assert_eq!(forged.send().await.unwrap().status(), 403);
+        let retyped_link = format!("{}/exports/{}/", portal.url, uuid::Uuid::nil());
+        assert_eq!(
+            portal.http.get(retyped_link).send().await.unwrap().status(),
+            200
+        );
         let page = portal
             .http
             .get(&portal.url)
