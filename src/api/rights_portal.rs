@@ -12,6 +12,7 @@ use super::scheduling::Toleration;
 /// Settings for the portal, the public website for data subjects.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("self.replicas == 0 || self.url.matches('^https://[^/]+/?$')").message("url has a path: remove it, or set replicas to 0 if your own website serves the pages").field_path(".url"))]
 pub struct PortalSpec {
     /// External HTTPS URL of the portal, such as `https://rights.example.com`. Emails link to it. It needs a host name of its own, and can
     /// have a path only if `replicas` is 0.
@@ -25,6 +26,7 @@ pub struct PortalSpec {
 
     /// The other ways to make a request, such as `Call 1-800-555-0100.` Every page shows this text, also while the gateway is unavailable.
     #[schemars(length(min = 1, max = 1000))]
+    #[x_kube(validation = Rule::new("self.trim() != ''").message("otherMethods is blank: state a phone number or an address"))]
     pub other_methods: String,
 
     /// Translations, logo and stylesheet. If unset, the portal has its built-in English texts.
@@ -36,6 +38,7 @@ pub struct PortalSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64), inner(length(max = 43)))]
     #[x_kube(merge_strategy = ListMerge::Set)]
+    #[x_kube(validation = Rule::new("self.all(r, r.matches('^[0-9a-fA-F:.]+/[0-9]+$'))").message("an entry is not a CIDR range: write it like 10.0.0.0/8, or 10.1.2.3/32 for one address"))]
     pub trusted_proxies: Vec<String>,
 
     /// Kinds of request that start without approval by staff: `deletion` or `access`. A verified mailbox is then the only proof of the
@@ -43,6 +46,7 @@ pub struct PortalSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 4))]
     #[x_kube(merge_strategy = ListMerge::Set)]
+    #[x_kube(validation = Rule::new("self.all(k, k in ['deletion', 'access'])").message("autoApprove can list only deletion and access"))]
     pub auto_approve: Vec<RequestKind>,
 
     /// Maximum number of codes per hour for new requests. Codes for downloads, and opt-outs, each have a limit of the same size. Defaults

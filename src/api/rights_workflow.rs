@@ -87,6 +87,8 @@ use super::secrets::SecretRef;
         .message("legal holds and opt-outs refer to identifiers by name: to rename one, add {name: OLD, renamedTo: NEW} to spec.formerIdentifiers. If the old identifier has no successor, omit renamedTo").field_path(".identifiers"),
     validation = Rule::new("self.targets.all(t, !has(t.region) || self.workers.pools.exists(p, p.region == t.region))")
         .message("a target is in a region without a worker pool, and workers access only targets in their own region: add a pool for that region to spec.workers.pools").field_path(".workers.pools"),
+    validation = Rule::new("!has(self.portal) || has(self.mail)")
+        .message("the portal emails codes and links: add spec.mail").field_path(".mail"),
     validation = Rule::new("!('us-ca-ccpa' in self.regimes) || self.retention.closedRequestsMonths >= 24")
         .message("regime us-ca-ccpa requires request records to be kept for at least 24 months (California Code of Regulations, title 11, section 7101): set spec.retention.closedRequestsMonths to 24 or more").field_path(".retention.closedRequestsMonths")
 )]

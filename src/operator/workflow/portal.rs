@@ -42,14 +42,6 @@ pub(super) fn check(spec: &RightsWorkflowSpec, portal: &PortalSpec) -> anyhow::R
         spec.desk.as_ref().and_then(external_host) != Some(host_of(&portal.url)),
         "url has the desk's host name, whose cookies the portal would receive: give the portal its own"
     );
-    ensure!(
-        portal.replicas == 0 || portal.base_url().matches('/').count() == 2,
-        "url has a path: remove it, or set replicas to 0 if your own website serves the pages"
-    );
-    ensure!(
-        !portal.other_methods.trim().is_empty(),
-        "otherMethods is blank: state a phone number or an address"
-    );
     if let Some(range) = portal
         .trusted_proxies
         .iter()
@@ -59,10 +51,6 @@ pub(super) fn check(spec: &RightsWorkflowSpec, portal: &PortalSpec) -> anyhow::R
             "{range} in trustedProxies is not a CIDR range: write it like 10.0.0.0/8, or 10.1.2.3/32 for one address"
         );
     }
-    ensure!(
-        !portal.auto_approve.iter().any(|kind| kind.is_manual()),
-        "autoApprove can list only deletion and access"
-    );
     ensure!(
         spec.regimes.iter().any(|regime| is_offered(*regime)),
         "us-ca-delete-act applies only to the state's registry: add the laws of your visitors to spec.regimes"

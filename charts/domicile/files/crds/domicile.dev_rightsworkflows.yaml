@@ -1108,6 +1108,9 @@ spec:
                     maxItems: 4
                     type: array
                     x-kubernetes-list-type: set
+                    x-kubernetes-validations:
+                    - message: autoApprove can list only deletion and access
+                      rule: self.all(k, k in ['deletion', 'access'])
                   certificateFrom:
                     description: >-
                       TLS certificate for the host name in `url`. If unset, the portal uses a
@@ -1148,6 +1151,8 @@ spec:
                     minLength: 1
                     type: string
                     x-kubernetes-validations:
+                    - message: "otherMethods is blank: state a phone number or an address"
+                      rule: self.trim() != ''
                     - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
                       rule: "!self.contains('\\uFFFD')"
                   priorityClassName:
@@ -1341,6 +1346,9 @@ spec:
                     maxItems: 64
                     type: array
                     x-kubernetes-list-type: set
+                    x-kubernetes-validations:
+                    - message: "an entry is not a CIDR range: write it like 10.0.0.0/8, or 10.1.2.3/32 for one address"
+                      rule: self.all(r, r.matches('^[0-9a-fA-F:.]+/[0-9]+$'))
                   url:
                     description: >-
                       External HTTPS URL of the portal, such as `https://rights.example.com`. Emails
@@ -1354,6 +1362,10 @@ spec:
                 - otherMethods
                 - url
                 type: object
+                x-kubernetes-validations:
+                - fieldPath: .url
+                  message: "url has a path: remove it, or set replicas to 0 if your own website serves the pages"
+                  rule: self.replicas == 0 || self.url.matches('^https://[^/]+/?$')
               promptnessSeconds:
                 default: 10
                 description: >-
@@ -5295,6 +5307,9 @@ spec:
               rule: >-
                 self.targets.all(t, !has(t.region) || self.workers.pools.exists(p, p.region ==
                 t.region))
+            - fieldPath: .mail
+              message: "the portal emails codes and links: add spec.mail"
+              rule: "!has(self.portal) || has(self.mail)"
             - fieldPath: .retention.closedRequestsMonths
               message: "regime us-ca-ccpa requires request records to be kept for at least 24 months (California Code of Regulations, title 11, section 7101): set spec.retention.closedRequestsMonths to 24 or more"
               rule: "!('us-ca-ccpa' in self.regimes) || self.retention.closedRequestsMonths >= 24"

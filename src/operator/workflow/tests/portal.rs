@@ -85,27 +85,9 @@ fn portal_that_cannot_work_is_refused() {
         ),
         (
             "/portal",
-            "url",
-            json!("https://example.com/rights"),
-            "url has a path",
-        ),
-        (
-            "/portal",
-            "otherMethods",
-            json!(" "),
-            "otherMethods is blank",
-        ),
-        (
-            "/portal",
             "trustedProxies",
-            json!(["10.0.0.1"]),
+            json!(["10.0.0.0/80"]),
             "not a CIDR range",
-        ),
-        (
-            "/portal",
-            "autoApprove",
-            json!(["correction"]),
-            "only deletion and access",
         ),
     ] {
         let cluster =

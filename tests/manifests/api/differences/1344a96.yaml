@@ -120,3 +120,5 @@ The rule applies only to stores with the new field spec.import:
 - "privacydatastores: v1alpha1: rule is new or changed: has(self.spec.__import__) || !has(oldSelf.spec.__import__) || (has(self.status) && has(self.status.conditions) && self.status.conditions.exists(c, c.type == 'Imported' && c.reason in ['Completed', 'Unverified', 'Mismatch', 'Releasing']))"
 The rule replaces one that also rejected hyphens, or statement logging despite an acknowledgment. Only PostgreSQL 19 has its new names:
 - "privacydatastores: v1alpha1.spec.postgres: rule is new or changed: has(self.personalDataInLogs) || ((!has(self.libraries) || !self.libraries.exists(l, l in ['auto_explain', 'pgaudit'])) && (!has(self.parameters) || !self.parameters.exists(k, k in ['log_duration', 'log_min_duration_sample', 'log_min_duration_statement', 'log_statement', 'log_statement_sample_rate', 'log_transaction_sample_rate'] || k.startsWith('auto_explain.'))))"
+"spec.portal did not exist, so every earlier object passes":
+- "rightsworkflows: v1alpha1.spec: rule is new or changed: !has(self.portal) || has(self.mail)"

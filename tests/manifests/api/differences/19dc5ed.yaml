@@ -92,3 +92,5 @@ The rule replaces one that also rejected hyphens, or statement logging despite a
 - "privacydatastores: v1alpha1.spec.roles: rule is new or changed: self.all(a, self.exists_one(b, a.name.replace('_', '-') == b.name.replace('_', '-')))"
 - "privacydatastores: v1alpha1.spec.roles[].memberOf: rule is new or changed: self.all(r, r != 'postgres' && !r.matches('^(domicile|rights-|drill-)') && (!r.startsWith('pg_') || r in ['pg_checkpoint', 'pg_maintain', 'pg_monitor', 'pg_read_all_data', 'pg_read_all_settings', 'pg_read_all_stats', 'pg_signal_backend', 'pg_stat_scan_tables']))"
 - "privacydatastores: v1alpha1.spec.roles[]: rule is new or changed: self.name != 'postgres' && !self.name.matches('^(pg_|domicile|rights-|drill-)')"
+"spec.portal did not exist, so every earlier object passes":
+- "rightsworkflows: v1alpha1.spec: rule is new or changed: !has(self.portal) || has(self.mail)"

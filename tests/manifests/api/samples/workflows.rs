@@ -85,6 +85,35 @@ fn mail_has_exactly_one_sender() {
 }
 
 #[test]
+fn portal_that_cannot_work_is_rejected() {
+    let portal = json!({"url": "https://rights.example.com/", "otherMethods": "Call us.", "autoApprove": ["access"], "trustedProxies": ["fd00::/8"]});
+    let url = json!({"secretKeyRef": {"name": "smtp", "key": "url"}});
+    let mut spec = parse_yaml(RIGHTS_WORKFLOW)["spec"].take();
+    spec["portal"] = portal;
+    spec.as_object_mut().expect("an object").remove("mail");
+    assert_rejected(RIGHTS_WORKFLOW, "/spec", &spec, "add spec.mail");
+    spec["mail"] = json!({"region": "us-west", "from": "a@example.com", "urlFrom": url});
+    assert_accepted(RIGHTS_WORKFLOW, "/spec", &spec);
+    for (field, value, expected) in [
+        ("url", json!("https://example.com/rights"), "url has a path"),
+        ("otherMethods", json!(" "), "otherMethods is blank"),
+        ("trustedProxies", json!(["10.0.0.1"]), "not a CIDR range"),
+        (
+            "autoApprove",
+            json!(["correction"]),
+            "only deletion and access",
+        ),
+    ] {
+        let mut spec = spec.clone();
+        spec["portal"][field] = value;
+        assert_rejected(RIGHTS_WORKFLOW, "/spec", &spec, expected);
+    }
+    spec["portal"] =
+        json!({"url": "https://example.com/rights", "otherMethods": "Call us.", "replicas": 0});
+    assert_accepted(RIGHTS_WORKFLOW, "/spec", &spec);
+}
+
+#[test]
 fn mail_headers_cannot_replace_or_inject_standard_headers() {
     let mail = |name: &str, value: &str| {
         let url = json!({"secretKeyRef": {"name": "smtp", "key": "url"}});
