@@ -10,7 +10,7 @@
 //! - `relink`: builds a standby's new data directory from the bundle
 //! - `finish`: analyzes tables that lack statistics
 //!
-//! `pg_upgrade` runs that tool, and `report` derives the status. All steps work in [`WORK_DIR`], and
+//! `pg_upgrade` runs that tool, and `report` derives the status. All steps work in `WORK_DIR`, and
 //! PGDATA has the old version until one rename replaces it.
 
 pub(crate) mod blockers;

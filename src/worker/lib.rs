@@ -20,7 +20,7 @@
 //! - [`lease`], [`renewal`], [`clock`]: lease handling
 //! - [`mail`]: letters to data subjects, by SMTP
 //! - [`maintenance`]: background tasks on the ledger
-//! - [`batch_stats`], [`metrics`], [`http`]: autoscaling input and observability
+//! - [`batch_stats`], [`metrics`], `http`: autoscaling input and observability
 //!
 //! This module reloads the configuration, supervises the loops and handles shutdown. A worker never
 //! accesses another region's targets, does not need the Kubernetes API server, and never reads the
