@@ -61,7 +61,8 @@ pub(super) struct UpgradeState {
     /// Set from the request to the agent until the job starts.
     pub(super) requested: Option<PrimaryUpgrade>,
     requested_at: Option<Instant>,
-    /// The target version, from the request until the primary serves again. The operator replaces no pod then, even if the spec changes.
+    /// The target version, from the agent's consent until the primary serves again. The operator replaces no pod then, even if the spec
+    /// changes.
     running_to: Option<u32>,
     /// Since when a primary has served without interruption.
     served_since: Option<Instant>,
@@ -136,6 +137,9 @@ impl Manager {
             (view.upgrading, view.serving, view.primary.is_some())
         };
         let state = &mut self.upgrade;
+        if let Some(accepted) = state.requested.as_ref().filter(|_| is_upgrading) {
+            state.running_to = Some(accepted.context.new.major);
+        }
         // The agent ignores a request during a change of the quorum.
         let is_ignored = !is_upgrading
             && state
@@ -351,7 +355,6 @@ impl Manager {
             error: None,
         };
         self.upgrade.save(&self.context.volume, Some(attempt))?;
-        self.upgrade.running_to = Some(upgrade.context.new.major);
         (self.upgrade.requested, self.upgrade.requested_at) = (Some(upgrade), Some(Instant::now()));
         let _ = self.channels.agent.input.send(AgentInput::Upgrade);
         Ok(None)
@@ -362,6 +365,7 @@ impl Manager {
         let Some(upgrade) = self.upgrade.requested.take() else {
             return;
         };
+        self.upgrade.running_to = Some(upgrade.context.new.major);
         self.upgrade.reset_progress();
         self.archiving = Default::default();
         let (view, delay) = (
@@ -446,7 +450,8 @@ impl Manager {
             let mut voters = streaming.keys();
             voters.any(|voter| !voter.ends_with("/clone") && instance_of(voter) == name)
         };
-        let error = state.attempt.as_ref().map(|attempt| &attempt.error);
+        let ended = state.attempt.as_ref().filter(|_| state.requested.is_none());
+        let error = ended.map(|attempt| &attempt.error);
         let progress = report::Progress {
             mode,
             from,
