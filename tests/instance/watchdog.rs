@@ -336,6 +336,8 @@ async fn detects_and_replaces_hung_or_dead_watchdog() {
 
         let second = watchdog_process(&watchdog);
         assert_ne!(first, second);
+        // Holds the read end, as a process that another thread has just forked does.
+        let _inherited = std::fs::File::open(format!("/proc/{}/fd/0", second.pid)).unwrap();
         second.signal(Signal::SIGKILL).unwrap();
         assert!(matches!(
             watchdog.next_event().await,

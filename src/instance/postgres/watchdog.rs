@@ -136,6 +136,10 @@ impl Watchdog {
     }
 
     fn send(&self, record: &[u8; RECORD_SIZE]) -> io::Result<()> {
+        // The write could succeed, because a concurrent fork holds the pipe's read end until its exec.
+        if self.pid().is_none() {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
         // A pipe write of at most `PIPE_BUF` bytes is atomic.
         match (&self.input).write(record) {
             Ok(RECORD_SIZE) => Ok(()),
