@@ -1,6 +1,6 @@
 //! Domicile: a Kubernetes operator for highly available PostgreSQL that holds personal data.
 //!
-//! Every directory in `src/` is a separate crate, described in docs/architecture.md. This crate
+//! Every directory in `src/` is a separate crate, described in docs/dev/architecture.md. This crate
 //! re-exports them for the `domicile` binary and the tests.
 
 pub use domicile_api as api;

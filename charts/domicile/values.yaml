@@ -36,7 +36,7 @@ logLevel: ""
 extraEnv: []
 
 proxy:
-  # URL of the proxy for HTTPS requests to external systems (see docs/proxy.md). The operator passes the proxy settings on to stores,
+  # URL of the proxy for HTTPS requests to external systems (see docs/install/proxy.md). The operator passes the proxy settings on to stores,
   # workers and desks, so a change restarts their pods. A URL with a password is kept in Secrets.
   httpsProxy: ""
   # URL of the proxy for plain HTTP requests to external systems.
@@ -50,13 +50,13 @@ extraCACerts: ""
 
 workloadIdentity:
   # Backup buckets for which the operator may use its own cloud identity, as `[{namespace: …, bucket: …}]`. A bucket is `s3://NAME`,
-  # `gs://NAME` or `azure://ACCOUNT/CONTAINER`, and `*` can replace either field (see docs/workload-identity.md).
+  # `gs://NAME` or `azure://ACCOUNT/CONTAINER`, and `*` can replace either field (see docs/install/workload-identity.md).
   # If the BackupLocation sets `endpoint`, the entry needs the same `endpoint`.
   allowedBuckets: []
 
 desk:
   # Issuer URLs of the identity providers that desks may use for single sign-on. If empty, a workflow's editor can choose any, and can
-  # therefore sign in as any user (see docs/security.md).
+  # therefore sign in as any user (see docs/operations/security.md).
   allowedIssuers: []
 
 crds:
@@ -65,7 +65,7 @@ crds:
   install: true
 
 admission:
-  # Install ValidatingAdmissionPolicies that reject requests that would violate a ResidencyPolicy (see docs/data-residency.md). If disabled,
+  # Install ValidatingAdmissionPolicies that reject requests that would violate a ResidencyPolicy (see docs/residency/policies.md). If disabled,
   # the API server accepts a store that violates its policy; the operator then creates no instances for it and reports the reason in its
   # status. The API server also no longer checks where pods are placed, who changes node labels, or whether a policy is in use when it is
   # deleted.
@@ -86,15 +86,15 @@ residency:
   # least one store. `100` removes the limit.
   mostStopped: 10
   # Label each node with its verified Region, and use that label to schedule pods. Disable this on platforms that reject the label or a node
-  # affinity that names it, such as GKE Autopilot. Node labels alone must then identify each Region (see docs/data-residency.md).
+  # affinity that names it, such as GKE Autopilot. Node labels alone must then identify each Region (see docs/residency/policies.md).
   labelNodes: true
 
-# Name of this Kubernetes cluster, as multi-cluster stores list it in `spec.clusters` (see docs/multi-cluster.md). Leave it empty if you
+# Name of this Kubernetes cluster, as multi-cluster stores list it in `spec.clusters` (see docs/multi-cluster/setup.md). Leave it empty if you
 # have no such stores.
 cluster: ""
 
 drills:
-  # Allow FailoverDrills, which inject faults into stores (see docs/failover-drills.md). If disabled, the operator has no RBAC permission to
+  # Allow FailoverDrills, which inject faults into stores (see docs/operations/failover-drills.md). If disabled, the operator has no RBAC permission to
   # start a drill and reports this in the drill's status.
   enabled: true
 
@@ -110,7 +110,7 @@ serviceAccount:
 rbac:
   # Create the operator's RBAC roles and role bindings.
   create: true
-  # Create ClusterRoles for users (see docs/security.md). `domicile-view`, `domicile-edit` and `domicile-drills` are aggregated into the
+  # Create ClusterRoles for users (see docs/operations/security.md). `domicile-view`, `domicile-edit` and `domicile-drills` are aggregated into the
   # built-in `view`, `edit` and `admin` roles. You bind the others yourself: `domicile-requests`, `domicile-archives`, `domicile-lookups`,
   # `domicile-portal`, `domicile-desk`, `domicile-desk-lead`, `domicile-auditor`, `domicile-status` and `domicile-policies-view`.
   userRoles: true
@@ -177,7 +177,7 @@ networkPolicy:
   # Also allow any proxy and token endpoints that you use.
   egress: []
   # For each store and workflow, create NetworkPolicies that allow the traffic that it needs. Enable this for namespaces with a default-deny
-  # policy. In a namespace without one, their only effect is to block all other traffic (see docs/installation.md).
+  # policy. In a namespace without one, their only effect is to block all other traffic (see docs/install/installation.md).
   workloads: false
 
 # PriorityClass of the operator pods. If empty, the cluster default applies. `system-cluster-critical` is recommended.
@@ -207,7 +207,7 @@ podLabels: {}
 
 # Omit user and group IDs from the pods of the operator, stores and workflows. Enable this on platforms that assign the IDs, such as
 # OpenShift with `restricted-v2`. Set it before you create the first store, because the files on a volume belong to the user that created
-# them (see docs/installation.md).
+# them (see docs/install/installation.md).
 assignedUsers: false
 
 # Security context of the operator pods. The defaults meet the `restricted` Pod Security Standard.

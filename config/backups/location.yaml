@@ -2,7 +2,7 @@
 #   s3:PutObject, s3:GetObject, s3:DeleteObject, s3:DeleteObjectVersion, s3:ListBucket, s3:ListBucketVersions,
 #   s3:GetBucketLocation, s3:GetReplicationConfiguration, s3:GetBucketVersioning, s3:GetBucketObjectLockConfiguration,
 #   s3:GetLifecycleConfiguration
-# To use an IAM role instead, see docs/workload-identity.md.
+# To use an IAM role instead, see docs/install/workload-identity.md.
 apiVersion: v1
 kind: Secret
 metadata:

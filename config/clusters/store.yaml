@@ -1,4 +1,4 @@
-# One store across three Kubernetes clusters, each in a different region. See docs/multi-cluster.md for the requirements.
+# One store across three Kubernetes clusters, each in a different region. See docs/multi-cluster/setup.md for the requirements.
 # Apply this directory in every cluster, together with the Secret that `kubectl domicile shared-secret consumers -n records` generates.
 apiVersion: domicile.dev/v1alpha1
 kind: ResidencyPolicy
@@ -30,7 +30,7 @@ spec:
   sharedSecretRef:
     name: consumers-shared
   # Each name must match the chart value `cluster` in that cluster. Each address must be reachable from the other clusters.
-  # Load balancers are public by default in most clouds. docs/external-access.md has the annotations for internal ones.
+  # Load balancers are public by default in most clouds. docs/stores/external-access.md has the annotations for internal ones.
   clusters:
   - name: us-west
     firstInstance: 1

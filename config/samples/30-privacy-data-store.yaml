@@ -1,5 +1,5 @@
 # A PostgreSQL cluster with three instances in two regions. Applications connect with the `database-url` key of the Secret consumers-app.
-# See docs/connecting.md for the key to use with each driver.
+# See docs/stores/connecting.md for the key to use with each driver.
 #   kubectl -n records wait --for=condition=Ready pds/consumers --timeout=5m
 #   kubectl domicile status consumers -n records
 apiVersion: domicile.dev/v1alpha1

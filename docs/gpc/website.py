@@ -1,4 +1,4 @@
-"""Example website (see docs/opt-outs.md) that honors Global Privacy Control. Uses only the standard library."""
+"""Example website (see docs/requests/opt-outs.md) that honors Global Privacy Control. Uses only the standard library."""
 import http.client, json, os, pathlib, ssl, sys, wsgiref.simple_server
 
 GATEWAY = os.environ["GATEWAY"]  # such as consumers-gateway.records.svc:8443

@@ -103,7 +103,7 @@ pub struct RightsWorkflowSpec {
     pub residency_policy_ref: NameRef,
 
     /// Privacy laws under which the workflow handles privacy requests, such as `eu-gdpr` or `us-ca-ccpa`. If several laws apply to a
-    /// request, Domicile uses the earliest deadline and the broadest erasure scope. See docs/privacy-laws.md for the deadlines of each law.
+    /// request, Domicile uses the earliest deadline and the broadest erasure scope. See docs/reference/privacy-laws.md for the deadlines of each law.
     #[schemars(length(min = 1, max = 64))]
     #[x_kube(merge_strategy = ListMerge::Set)]
     pub regimes: Vec<Regime>,

@@ -93,7 +93,7 @@ pub fn render(store: &PrivacyDataStore, now: Timestamp) -> String {
     let has_backups = has_backups.is_some_and(|backup_status| !backup_status.backups.is_empty());
     match &store.spec.backup {
         None if has_backups => out.push_str("backups are disabled; existing backups are kept\n"),
-        None => out.push_str("backups are not configured; see docs/backups.md to enable them\n"),
+        None => out.push_str("backups are not configured; see docs/backups/backups.md to enable them\n"),
         Some(backup) => {
             let _ = writeln!(
                 out,
@@ -120,7 +120,7 @@ pub fn render(store: &PrivacyDataStore, now: Timestamp) -> String {
         let _ = writeln!(
             out,
             "\nwarning: Secret {} holds the only copy of the backup encryption keys. Deleting the Secret or its namespace makes all \
-             backups unreadable. Set spec.backup.recoveryRecipient to keep a second copy (see docs/backups.md)",
+             backups unreadable. Set spec.backup.recoveryRecipient to keep a second copy (see docs/backups/backups.md)",
             names::backup_keys(&store.name_any())
         );
     }
@@ -362,7 +362,7 @@ mod tests {
              measured RPO: losing all instances would have lost the last 4 s of commits\n\
              \n\
              warning: Secret books-backup-keys holds the only copy of the backup encryption keys. Deleting the Secret or its namespace \
-             makes all backups unreadable. Set spec.backup.recoveryRecipient to keep a second copy (see docs/backups.md)\n"
+             makes all backups unreadable. Set spec.backup.recoveryRecipient to keep a second copy (see docs/backups/backups.md)\n"
         );
         let document = json::details(&store(&backup, &status));
         assert_eq!(

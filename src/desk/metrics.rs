@@ -1,7 +1,7 @@
 //! Serves the Kubernetes health probes of the desk, and its OpenMetrics metrics for HTTP latency
 //! and errors.
 //!
-//! Label values never come from browser input. A test checks that docs/metrics.md lists every
+//! Label values never come from browser input. A test checks that docs/reference/metrics.md lists every
 //! metric.
 
 use std::sync::Arc;
@@ -160,7 +160,7 @@ mod tests {
         ] {
             assert!(text.contains(line), "{line} in\n{text}");
         }
-        let doc = include_str!("../../docs/metrics.md");
+        let doc = include_str!("../../docs/reference/metrics.md");
         for name in [
             "rights_desk_page_seconds",
             "rights_desk_stopped_looks_total",

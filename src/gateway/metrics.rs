@@ -2,7 +2,7 @@
 //! traffic, submissions, and the backlog in the ledger database. The backlog is counted in privacy
 //! requests and in steps.
 //!
-//! Label values never come from client input. A test checks that `docs/metrics.md` lists every
+//! Label values never come from client input. A test checks that `docs/reference/metrics.md` lists every
 //! metric.
 
 use std::collections::{BTreeMap, BTreeSet};

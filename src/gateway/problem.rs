@@ -256,12 +256,12 @@ mod tests {
     fn types_are_distinct_and_documented() {
         let slugs: BTreeSet<_> = ProblemKind::ALL.iter().map(|k| k.slug()).collect();
         assert_eq!(slugs.len(), ProblemKind::ALL.len());
-        let doc = include_str!("../../docs/requests-api.md");
+        let doc = include_str!("../../docs/reference/requests-api.md");
         for kind in ProblemKind::ALL {
             let row = format!("| {} | `{}` |", kind.status(), kind.slug());
             assert!(
                 doc.contains(&row),
-                "{row} is missing in docs/requests-api.md"
+                "{row} is missing in docs/reference/requests-api.md"
             );
         }
     }

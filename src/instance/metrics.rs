@@ -478,9 +478,9 @@ mod tests {
 
     #[test]
     fn every_metric_is_documented() {
-        let doc = include_str!("../../docs/metrics.md");
+        let doc = include_str!("../../docs/reference/metrics.md");
         for name in metric_names() {
-            assert!(doc.contains(&name), "{name} is missing in docs/metrics.md");
+            assert!(doc.contains(&name), "{name} is missing in docs/reference/metrics.md");
         }
     }
 

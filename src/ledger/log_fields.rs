@@ -2,7 +2,7 @@
 //! The field `request` holds the IDs of privacy requests, and `target` names the system from which
 //! data is being erased or exported.
 //!
-//! Users filter on these fields (see `docs/monitoring.md`). The spans have level `ERROR`, so that
+//! Users filter on these fields (see `docs/operations/monitoring.md`). The spans have level `ERROR`, so that
 //! they are enabled at every log level. Spawned tasks must inherit the current span
 //! (`in_current_span`).
 //!

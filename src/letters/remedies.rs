@@ -49,7 +49,7 @@ pub(super) fn complaint_pages(view: &RequestView) -> Option<String> {
     (view.is_appeal() && !pages.is_empty()).then(|| pages.join("\n"))
 }
 
-/// Returns `None` for a law without an appeal process. `docs/appeals.md` states how the addresses
+/// Returns `None` for a law without an appeal process. `docs/requests/appeals.md` states how the addresses
 /// were verified.
 fn complaint_page(regime: &str) -> Option<String> {
     let page = match regime {

@@ -13,7 +13,7 @@
 //! regardless of their image.
 //!
 //! Where a law is ambiguous, the interpretation with the earliest deadline applies: a deadline that
-//! is a day early is harmless, but one that is a day late is a breach. `docs/deadlines.md` lists
+//! is a day early is harmless, but one that is a day late is a breach. `docs/requests/deadlines.md` lists
 //! these interpretations.
 
 pub mod appeals;

@@ -3,7 +3,7 @@
 //! Each line contains the event's own fields, the fields of its enclosing spans (`target`,
 //! `request`), and the process-wide fields (`workflow`, `store`). One filter can thus find all
 //! lines about a request or a store. Users depend on these field names, which are listed in
-//! docs/monitoring.md.
+//! docs/operations/monitoring.md.
 
 use std::collections::BTreeMap;
 use std::fmt;

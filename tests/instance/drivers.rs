@@ -1,7 +1,7 @@
 //! Checks which keys of the application Secret work with which PostgreSQL driver, using the driver
 //! versions pinned in `drivers/`.
 //!
-//! The results must match the table in docs/connecting.md.
+//! The results must match the table in docs/stores/connecting.md.
 
 use std::path::Path;
 use std::process::{Output, Stdio};
@@ -70,7 +70,7 @@ async fn driver_compatibility_matches_documentation() {
         mount_path: primary.config.tls.display().to_string(),
     };
     let data = secret.data(PASSWORD, "");
-    let table = include_str!("../../docs/connecting.md");
+    let table = include_str!("../../docs/stores/connecting.md");
     let mut mismatches = Vec::new();
     for (name, command) in DRIVERS {
         let mut row = format!("| {name} |");
@@ -92,7 +92,7 @@ async fn driver_compatibility_matches_documentation() {
     }
     assert!(
         mismatches.is_empty(),
-        "docs/connecting.md does not match the drivers' behavior:\n{}",
+        "docs/stores/connecting.md does not match the drivers' behavior:\n{}",
         mismatches.join("\n")
     );
 }

@@ -163,7 +163,7 @@ async fn move_out(fixture: &Fixture, node: &Node) -> String {
             .unwrap();
     }
     node.sql("CREATE ROLE readers ROLE app").await.unwrap();
-    let commands = code_block(include_str!("../../docs/moving-out.md"), "sh", 1);
+    let commands = code_block(include_str!("../../docs/stores/moving-out.md"), "sh", 1);
     let script = format!(
         "PATH={}:$PATH; store() {{ \"$@\" -h {} -p {PORT} -U postgres; }}\n{commands}",
         fixture.bin_dir.display(),
@@ -563,7 +563,7 @@ async fn store_lost_during_its_import_recovers_the_ledger_and_imports_again() {
 #[ignore = "make soak: starts two stores and two sources"]
 async fn roles_from_the_provider_guides_can_import() {
     let cluster: serde_json::Value = serde_yaml::from_str(&code_block(
-        include_str!("../../docs/import-cloudnativepg.md"),
+        include_str!("../../docs/stores/import-cloudnativepg.md"),
         "yaml",
         0,
     ))
@@ -590,7 +590,7 @@ async fn roles_from_the_provider_guides_can_import() {
     );
     let cloudnativepg = format!("{cloudnativepg}; SET ROLE app; {CUSTOMERS_SQL}");
     // On RDS, membership in `rds_replication` takes the place of the attribute.
-    let rds_guide = |index| code_block(include_str!("../../docs/import-rds.md"), "sql", index);
+    let rds_guide = |index| code_block(include_str!("../../docs/stores/import-rds.md"), "sql", index);
     let rds = format!(
         "CREATE ROLE rds_replication; CREATE ROLE master CREATEROLE CREATEDB; GRANT rds_replication, pg_signal_backend TO master WITH ADMIN OPTION; \
          REASSIGN OWNED BY app TO master; DROP ROLE app; \

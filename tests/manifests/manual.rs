@@ -160,14 +160,14 @@ fn troubleshooting_explains_every_condition_reason_and_event() {
         .filter_map(|captures| Some(captures.get(1)?.as_str()))
         .collect();
     assert!(reasons.len() > 100, "only {} reasons", reasons.len());
-    let documented = documented_terms("docs/troubleshooting.md");
+    let documented = documented_terms("docs/operations/troubleshooting.md");
     let missing: Vec<_> = reasons
         .iter()
         .filter(|reason| !documented.contains(**reason))
         .collect();
     assert!(
         missing.is_empty(),
-        "add a table row to docs/troubleshooting.md for {missing:?}"
+        "add a table row to docs/operations/troubleshooting.md for {missing:?}"
     );
 }
 
@@ -224,7 +224,7 @@ fn workspace_dependencies(crate_name: &str) -> BTreeSet<String> {
 
 #[test]
 fn crate_dependencies_match_architecture_page() {
-    let text = read_repo_file("docs/architecture.md");
+    let text = read_repo_file("docs/dev/architecture.md");
     let crate_row =
         Regex::new(r"(?m)^\| `src/([a-z]+)`[^|]*\|[^|]*\|[^|]*\|([^|]*)\|$").expect("a pattern");
     let dependency = Regex::new("`([a-z]+)`").expect("a pattern");

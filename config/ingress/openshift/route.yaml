@@ -1,6 +1,6 @@
 # The router presents its default certificate, so choose a host name in the cluster's application domain.
 # The Route works only once spec.tls.destinationCACertificate holds the CA from the ConfigMap consumers-gateway-ca.
-# docs/platforms/openshift.md has the command that copies it.
+# docs/install/openshift.md has the command that copies it.
 apiVersion: route.openshift.io/v1
 kind: Route
 metadata:

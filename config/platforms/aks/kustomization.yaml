@@ -1,5 +1,5 @@
 # A store with backups, and a workflow for privacy requests, for Azure Kubernetes Service.
-# docs/platforms/aks.md lists the values to replace and the commands to run.
+# docs/install/aks.md lists the values to replace and the commands to run.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

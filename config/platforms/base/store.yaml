@@ -6,7 +6,7 @@ metadata:
 spec:
   residencyPolicyRef:
     name: records
-  # With three instances, managed node upgrades and autoscalers need no preparation. See docs/node-maintenance.md.
+  # With three instances, managed node upgrades and autoscalers need no preparation. See docs/stores/node-maintenance.md.
   placement:
   - region: germany
     instances: 3
@@ -20,7 +20,7 @@ spec:
   backup:
     locationRef:
       name: backups
-    # Without a recovery key, the backups are unreadable after the loss of the cluster. See "Key escrow" in docs/backups.md.
+    # Without a recovery key, the backups are unreadable after the loss of the cluster. See "Key escrow" in docs/backups/backups.md.
     # recoveryRecipient: age1pq1…
     drill:
       schedule: "0 5 * * 0"

@@ -80,7 +80,7 @@ async fn enforce_admission(fixture: &ApiFixture) -> Result<()> {
 
 async fn check_example(fixture: &ApiFixture, platform: &str) -> Result<()> {
     let values = check_chart(fixture, platform).await?;
-    let page = std::fs::read_to_string(repo_root().join(format!("docs/platforms/{platform}.md")))?;
+    let page = std::fs::read_to_string(repo_root().join(format!("docs/install/{platform}.md")))?;
     for arguments in page
         .lines()
         .filter_map(|line| line.strip_prefix("kubectl apply "))

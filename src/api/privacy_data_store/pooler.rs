@@ -11,7 +11,7 @@ use super::Resources;
 #[serde(rename_all = "camelCase")]
 pub struct Pooler {
     /// Container image with PgBouncer. Use the newest release, because versions before 1.26.1 have known vulnerabilities. Versions from
-    /// 1.18 are supported, with the limitations listed in docs/connection-pooling.md.
+    /// 1.18 are supported, with the limitations listed in docs/stores/connection-pooling.md.
     #[schemars(length(min = 1, max = 512))]
     pub image: String,
 

@@ -14,7 +14,7 @@ use crate::problem::{Problem, ProblemKind};
 /// The content scans of a workflow.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct Scans {
-    /// One object for each target with `contentScan`. docs/content-scan.md describes its fields.
+    /// One object for each target with `contentScan`. docs/targets/content-scan.md describes its fields.
     #[schema(value_type = Vec<Object>)]
     pub scans: Vec<ScanStatus>,
 }

@@ -59,13 +59,13 @@ fn counts_with_targets(targets: &Value) -> RequestCounts {
 
 #[test]
 fn every_metric_is_documented() {
-    let doc = include_str!("../../../docs/metrics.md");
+    let doc = include_str!("../../../docs/reference/metrics.md");
     for line in Metrics::default().render().lines() {
         if let Some(name) = line
             .strip_prefix("# HELP ")
             .and_then(|l| l.split(' ').next())
         {
-            assert!(doc.contains(name), "{name} is missing in docs/metrics.md");
+            assert!(doc.contains(name), "{name} is missing in docs/reference/metrics.md");
         }
     }
 }

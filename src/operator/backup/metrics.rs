@@ -212,7 +212,7 @@ mod tests {
             .filter(|n| n.contains("backup") || n.contains("drill"))
             .collect();
         assert_eq!(names.len(), 4, "{names:?}");
-        let doc = include_str!("../../../docs/metrics.md");
+        let doc = include_str!("../../../docs/reference/metrics.md");
         assert!(names.iter().all(|name| doc.contains(name)), "{names:?}");
         let rules = include_str!("../../../charts/domicile/files/alerts/backups.yaml");
         let tokens = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');

@@ -415,9 +415,9 @@ mod tests {
 
     #[test]
     fn every_metric_is_documented() {
-        let doc = include_str!("../../../docs/metrics.md");
+        let doc = include_str!("../../../docs/reference/metrics.md");
         for name in metric_names() {
-            assert!(doc.contains(&name), "{name} is missing in docs/metrics.md");
+            assert!(doc.contains(&name), "{name} is missing in docs/reference/metrics.md");
         }
     }
 
@@ -434,7 +434,7 @@ mod tests {
             }
         }
         assert!(used >= 5, "only {used}");
-        let doc = include_str!("../../../docs/metrics.md");
+        let doc = include_str!("../../../docs/reference/metrics.md");
         for token in rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_') {
             if token.starts_with("domicile_instance_") {
                 let name = token.strip_suffix("_total").unwrap_or(token);

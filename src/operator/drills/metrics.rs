@@ -249,7 +249,7 @@ mod tests {
             .filter_map(|l| l.strip_prefix("# HELP ")?.split(' ').next());
         let names: Vec<&str> = names.filter(|n| n.contains("failover_drill")).collect();
         assert_eq!(names.len(), 4, "{names:?}");
-        let doc = include_str!("../../../docs/metrics.md");
+        let doc = include_str!("../../../docs/reference/metrics.md");
         assert!(names.iter().all(|name| doc.contains(name)), "{names:?}");
         let rules = include_str!("../../../charts/domicile/files/alerts/drills.yaml");
         let tokens = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');

@@ -293,7 +293,7 @@ impl<'a> AttestationWriter<'a> {
         )
         .await?;
         // The log holds a second copy of the hash, which lets an auditor detect a truncated chain.
-        // Auditors filter the log by this exact message (docs/attestations.md): do not reword it.
+        // Auditors filter the log by this exact message (docs/residency/attestations.md): do not reword it.
         tracing::info!(
             store = %self.name, namespace = %self.namespace, sequence = tail.sequence, hash = %tail.hash,
             verdict = %content.verdict, "attested"

@@ -77,7 +77,7 @@ fn lost_slots_note(failover: &LastFailover) -> String {
     failover.lost_logical_slots.map_or_else(String::new, |lost| {
         format!(
             "; logical replication slots lost: {lost}. Recreate them and resynchronize their consumers; a slot survives a change of \
-             primary only if it has the failover option, which requires PostgreSQL 17 or later (docs/logical-replication.md)"
+             primary only if it has the failover option, which requires PostgreSQL 17 or later (docs/stores/logical-replication.md)"
         )
     })
 }

@@ -62,7 +62,7 @@ fn version_advice(store: &PrivacyDataStore, refused: &RefusedImage) -> String {
             format!("Only PostgreSQL {first} to {last} are supported")
         }
         major if major < instances.filter_map(major_version).max() => {
-            "To return to an older version, see docs/major-upgrades.md".to_owned()
+            "To return to an older version, see docs/stores/major-upgrades.md".to_owned()
         }
         _ => format!(
             "To upgrade the data instead, spec.postgres.upgrade.fromImage must be the current image, {}",

@@ -228,7 +228,7 @@ mod tests {
             .lines()
             .filter_map(|l| l.strip_prefix("# HELP ")?.split(' ').next());
         let names: Vec<&str> = names.filter(|n| n.starts_with("domicile_store_")).collect();
-        let doc = include_str!("../../../docs/metrics.md");
+        let doc = include_str!("../../../docs/reference/metrics.md");
         assert!(names.iter().all(|name| doc.contains(name)), "{names:?}");
         let alerts = include_str!("../../../charts/domicile/files/alerts/stores.yaml");
         let dashboard = include_str!("../../../charts/domicile/files/dashboards/stores.json");

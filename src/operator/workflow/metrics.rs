@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn every_metric_is_documented() {
-        let doc = include_str!("../../../docs/metrics.md");
+        let doc = include_str!("../../../docs/reference/metrics.md");
         for name in metric_names() {
             assert!(doc.contains(&format!("`domicile_{name}`")), "{name}");
         }
@@ -237,11 +237,11 @@ mod tests {
             }
         }
         let alerts: Vec<serde_json::Value> = serde_yaml::from_str(alerts).unwrap();
-        let doc = include_str!("../../../docs/monitoring.md");
+        let doc = include_str!("../../../docs/operations/monitoring.md");
         for alert in &alerts {
             let name = alert["alert"].as_str().unwrap();
             assert!(doc.contains(&format!("\n### {name}\n")), "{name}");
-            let runbook = format!("docs/monitoring.md#{}", name.to_lowercase());
+            let runbook = format!("docs/operations/monitoring.md#{}", name.to_lowercase());
             assert_eq!(alert["annotations"]["runbook"], json!(runbook));
         }
     }

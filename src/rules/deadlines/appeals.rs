@@ -1,5 +1,5 @@
 //! The time limits for deciding an appeal, with which a data subject contests the decision on a
-//! privacy request. `docs/appeals.md` lists them, and states how they were verified.
+//! privacy request. `docs/requests/appeals.md` lists them, and states how they were verified.
 
 use jiff::Timestamp;
 
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn manual_lists_every_limit() {
-        let page = include_str!("../../../docs/appeals.md");
+        let page = include_str!("../../../docs/requests/appeals.md");
         for (regime, period, extension, citation) in APPEAL_LIMITS {
             let row = format!(
                 "| `{}` | {period} | {extension} | {citation} |",

@@ -3,7 +3,7 @@
 //! governs.
 //!
 //! A computed deadline is never late under any interpretation of a regime's law (see
-//! `docs/deadlines.md`).
+//! `docs/requests/deadlines.md`).
 //!
 //! A deadline is the last second of the period's last day. A last day on a weekend or holiday is
 //! not moved. Several laws allow moving it to the next working day, but working days differ from

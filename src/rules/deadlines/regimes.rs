@@ -1,7 +1,7 @@
 //! The data of all supported regimes (privacy laws): the time limits for responding to privacy
 //! requests, with citations and caveats. This is not legal advice.
 //!
-//! `docs/deadlines.md` and `docs/privacy-laws.md` present the same data, and tests keep them in
+//! `docs/requests/deadlines.md` and `docs/reference/privacy-laws.md` present the same data, and tests keep them in
 //! sync. A new law also needs a `Regime` variant in `domicile_api::rights_workflow`.
 //!
 //! - `california`: the CCPA and the Delete Act, which differ from all other laws

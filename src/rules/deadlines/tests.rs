@@ -3,7 +3,7 @@
 //! - `examples`: requests with independently computed deadlines
 //! - `golden`: checks against those examples and other known values
 //! - `properties`: invariants for any time of receipt and any set of regimes
-//! - `docs_sync`: checks that `docs/deadlines.md` and `docs/privacy-laws.md` match the data
+//! - `docs_sync`: checks that `docs/requests/deadlines.md` and `docs/reference/privacy-laws.md` match the data
 
 mod docs_sync;
 mod examples;

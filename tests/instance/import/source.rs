@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::fixture::{Fixture, PASSWORD, poll_until, psql};
 
-pub const GUIDE: &str = include_str!("../../../docs/import.md");
+pub const GUIDE: &str = include_str!("../../../docs/stores/import.md");
 pub const HBA: &str =
     "local all all trust\nlocal replication all trust\nhostssl all all all scram-sha-256\n";
 pub const SETTINGS: &str = "wal_level = logical\nmax_slot_wal_keep_size = 10GB\nmax_prepared_transactions = 2\npassword_encryption = 'scram-sha-256'\n";

@@ -9,7 +9,7 @@ use super::read_repo_file;
 /// Returns the page that lists every metric. Unit tests next to each registry compare it with the
 /// metrics that are served.
 fn metrics_page() -> String {
-    read_repo_file("docs/metrics.md")
+    read_repo_file("docs/reference/metrics.md")
 }
 
 fn load_alerts(group: &str) -> Vec<Value> {
@@ -67,7 +67,7 @@ fn alerts_and_dashboards_use_only_documented_metrics() {
 
 #[test]
 fn every_alert_has_runbook() {
-    let page = read_repo_file("docs/monitoring.md");
+    let page = read_repo_file("docs/operations/monitoring.md");
     for alert in ["stores", "rights", "workers", "backups", "drills"]
         .into_iter()
         .flat_map(load_alerts)
@@ -76,7 +76,7 @@ fn every_alert_has_runbook() {
         let runbook = alert["annotations"]["runbook"].as_str().expect("a runbook");
         assert_eq!(
             runbook,
-            format!("docs/monitoring.md#{}", name.to_lowercase())
+            format!("docs/operations/monitoring.md#{}", name.to_lowercase())
         );
         assert!(page.contains(&format!("\n### {name}\n")), "{name}");
     }

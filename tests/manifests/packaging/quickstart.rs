@@ -83,7 +83,7 @@ fn readme_starts_with_commands_for_fresh_machine() {
 /// Only the commands of the manual page are run by a test.
 #[test]
 fn readme_shows_only_commands_of_manual_page() {
-    let page = read_repo_file("docs/quickstart.md");
+    let page = read_repo_file("docs/start/quickstart.md");
     let commands = readme_commands()[1..].concat();
     assert!(commands.iter().any(|c| c.contains("config/quickstart")));
     for command in commands {

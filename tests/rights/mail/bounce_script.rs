@@ -5,7 +5,7 @@ use tokio::process::Command;
 use crate::gateway::fixture::RunningGateway;
 use crate::servers::temp_dir;
 
-const MANUAL: &str = include_str!("../../../docs/email.md");
+const MANUAL: &str = include_str!("../../../docs/requests/email.md");
 const EXAMPLE_ADDRESS: &str = "consumers-gateway.records.svc:8443";
 
 /// Passes the script a delivery status notification (RFC 3464) with this action for the final

@@ -1,5 +1,5 @@
 # Worker alerts, based on operator metrics. No label identifies a data subject or a request.
-# The runbook for each alert is in docs/monitoring.md.
+# The runbook for each alert is in docs/operations/monitoring.md.
 - alert: RightsDeadlinesAtRisk
   # max_over_time bridges short gaps in the metric, which occur when the ledger is unreachable or the operator leader changes.
   expr: max by (namespace, workflow) (max_over_time(domicile_late_steps[5m])) > 0
@@ -8,7 +8,7 @@
     severity: critical
   annotations:
     summary: Privacy requests of workflow {{ $labels.namespace }}/{{ $labels.workflow }} will miss their legal deadline even with the maximum number of workers
-    runbook: docs/monitoring.md#rightsdeadlinesatrisk
+    runbook: docs/operations/monitoring.md#rightsdeadlinesatrisk
 - alert: RightsBacklogUnknown
   expr: min by (namespace, workflow) (domicile_backlog_known) < 1
   for: 5m
@@ -16,7 +16,7 @@
     severity: warning
   annotations:
     summary: The operator cannot read the backlog of workflow {{ $labels.namespace }}/{{ $labels.workflow }}, so worker autoscaling is paused
-    runbook: docs/monitoring.md#rightsbacklogunknown
+    runbook: docs/operations/monitoring.md#rightsbacklogunknown
 - alert: RightsWorkersMissing
   expr: max by (namespace, workflow, region) (domicile_workers_wanted - domicile_workers_ready) > 0
   for: 15m
@@ -24,4 +24,4 @@
     severity: warning
   annotations:
     summary: Workflow {{ $labels.namespace }}/{{ $labels.workflow }} has fewer ready workers in region {{ $labels.region }} than desired
-    runbook: docs/monitoring.md#rightsworkersmissing
+    runbook: docs/operations/monitoring.md#rightsworkersmissing

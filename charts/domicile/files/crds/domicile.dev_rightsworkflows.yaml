@@ -1383,7 +1383,7 @@ spec:
                 description: >-
                   Privacy laws under which the workflow handles privacy requests, such as
                   `eu-gdpr` or `us-ca-ccpa`. If several laws apply to a request, Domicile uses the
-                  earliest deadline and the broadest erasure scope. See docs/privacy-laws.md for the
+                  earliest deadline and the broadest erasure scope. See docs/reference/privacy-laws.md for the
                   deadlines of each law.
                 items:
                   description: A privacy law whose deadlines and obligations are built into Domicile.

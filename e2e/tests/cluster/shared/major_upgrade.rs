@@ -10,7 +10,7 @@ use tokio::process::Command;
 use super::backups::{SUBJECT_COUNT, add_target, set_up_backed_up_store_with};
 use super::rights::wait_for_closed;
 
-const PAGE: &str = include_str!("../../../../docs/major-upgrades.md");
+const PAGE: &str = include_str!("../../../../docs/stores/major-upgrades.md");
 const OLD_IMAGE: &str = "docker.io/library/postgres:15-bookworm";
 const NEW_IMAGE: &str = "docker.io/library/postgres:18-bookworm";
 /// The test bed's default image is based on the next release of Debian.

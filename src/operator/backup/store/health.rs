@@ -165,7 +165,7 @@ fn keys_lost_message(
     let (namespace, name) = (inputs.namespace, inputs.store);
     format!(
         "cannot decrypt {affected}, because Secret {secret} was deleted or replaced. {impact}. To recover the keys, apply a saved copy of \
-         the original Secret (the operator merges the old and new keys){escrow_hint}; see docs/disaster-recovery.md. To continue without \
+         the original Secret (the operator merges the old and new keys){escrow_hint}; see docs/backups/disaster-recovery.md. To continue without \
          these backups, run: kubectl -n {namespace} annotate pds {name} domicile.dev/backup=forget"
     )
 }

@@ -1,4 +1,4 @@
-//! Checks that `docs/deadlines.md` and `docs/privacy-laws.md` match the regime data, because users
+//! Checks that `docs/requests/deadlines.md` and `docs/reference/privacy-laws.md` match the regime data, because users
 //! base decisions on these pages.
 
 use super::super::calendar::{FirstDay, US_FEDERAL};
@@ -6,8 +6,8 @@ use super::super::rules::{DeletionScope, ExtensionLimit, RegimeRules, TimeLimit,
 use super::examples::{EXAMPLES, Example};
 use super::*;
 
-const DEADLINES_PAGE: &str = include_str!("../../../../docs/deadlines.md");
-const LAWS_PAGE: &str = include_str!("../../../../docs/privacy-laws.md");
+const DEADLINES_PAGE: &str = include_str!("../../../../docs/requests/deadlines.md");
+const LAWS_PAGE: &str = include_str!("../../../../docs/reference/privacy-laws.md");
 
 fn markdown_table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
@@ -99,7 +99,7 @@ fn deadlines_page_matches_regime_data() {
     );
     assert!(
         DEADLINES_PAGE.contains(&expected),
-        "docs/deadlines.md should have this:\n{expected}"
+        "docs/requests/deadlines.md should have this:\n{expected}"
     );
 }
 
@@ -260,7 +260,7 @@ fn privacy_laws_page_matches_regime_data() {
         .unwrap_or(LAWS_PAGE.len());
     assert!(
         LAWS_PAGE[start..] == expected,
-        "docs/privacy-laws.md should go on like this:\n\n{expected}"
+        "docs/reference/privacy-laws.md should go on like this:\n\n{expected}"
     );
 }
 

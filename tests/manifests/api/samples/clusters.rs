@@ -93,7 +93,7 @@ fn accepts_traffic_policy_only_for_load_balancers() {
 /// Each block must pass validation, and all of its annotations must reach the Service.
 #[test]
 fn documented_cloud_settings_reach_external_service() {
-    let page = read_repo_file("docs/external-access.md");
+    let page = read_repo_file("docs/stores/external-access.md");
     let blocks: Vec<&str> = page.split("```yaml\nservice:").skip(1).collect();
     assert_eq!(
         blocks.len(),
