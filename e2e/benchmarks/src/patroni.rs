@@ -1,4 +1,4 @@
-//! Runs Patroni and etcd from Debian packages, as the baseline for Domicile's failover benchmark.
+//! Runs Patroni and etcd, as the baseline for Domicile's failover benchmark.
 //!
 //! This module starts and removes the cluster, injects faults and reads the cluster's state. The
 //! cluster has three PostgreSQL hosts in two regions, and one etcd at the address of the test bed's
@@ -38,6 +38,10 @@ const STATE_DIR: &str = "/var/lib/domicile-patroni";
 const ETCD_DAEMON: &str = "patroni-etcd";
 /// Time allowed for the cluster to start, or to recover from a fault.
 pub const HEALTHY_TIMEOUT: Duration = Duration::from_secs(180);
+/// A kubelet waits this long between SIGTERM and SIGKILL, even without a grace period.
+const MIN_GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// The interval at which a kubelet notices an exited container.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Patroni's timing settings, in seconds.
@@ -80,30 +84,29 @@ pub struct Host {
 pub enum Fault {
     /// Kills the primary's postmaster.
     PostmasterKill,
-    /// Kills every process on the primary's host, including Patroni. Nothing restarts them until
-    /// the fault is healed.
+    /// Kills every process on the primary's host, and restarts Patroni as a kubelet restarts a container.
     PodKill,
+    /// Terminates Patroni as a kubelet does in a pod that was deleted without a grace period, and then restarts it.
+    PodDelete,
     /// Silently drops all traffic to and from the primary's host.
     NodePartition,
     /// Suspends every process on the primary's host.
     PodFreeze,
     /// Requests a switchover.
     Switchover,
-    /// Kills etcd.
-    EtcdDown,
 }
 
 impl Fault {
-    /// Returns the name used in reports.
+    /// Returns the name of the same fault in Domicile's benchmark.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Fault::PostmasterKill => "postmaster-kill",
-            Fault::PodKill => "pod-kill",
+            Fault::PodKill => "pod-kill:kill",
+            Fault::PodDelete => "pod-kill:delete",
             Fault::NodePartition => "node-cut",
             Fault::PodFreeze => "pod-freeze",
-            Fault::Switchover => "graceful",
-            Fault::EtcdDown => "etcd-down",
+            Fault::Switchover => "graceful:promote",
         }
     }
 }
@@ -154,9 +157,9 @@ impl ClusterState {
                 return Some(format!("the replication lag of {name} is unknown"));
             }
         }
-        let synchronous = self.members.iter().filter(|m| m.role == "sync_standby");
+        let synchronous = self.members.iter().filter(|m| m.role == "quorum_standby");
         match synchronous.count() {
-            1 => None,
+            2 => None,
             n => Some(format!("there are {n} synchronous standbys")),
         }
     }
@@ -168,6 +171,7 @@ pub struct Patroni {
     layout: Layout,
     timeouts: PatroniTimeouts,
     bin_dir: PathBuf,
+    programs: PathBuf,
 }
 
 fn find_node(name: &str) -> Result<&'static Node> {
@@ -176,22 +180,17 @@ fn find_node(name: &str) -> Result<&'static Node> {
 
 impl Patroni {
     /// Starts a cluster with an empty database, after removing the leftovers of an earlier one.
-    /// Fails if the Debian packages are missing or a test bed exists.
-    pub async fn up(timeouts: PatroniTimeouts) -> Result<Self> {
+    /// `programs` is the folder of `patroni` and `patronictl`. Fails if a test bed exists.
+    pub async fn up(programs: &Path, timeouts: PatroniTimeouts) -> Result<Self> {
         ensure!(
             nix::unistd::Uid::effective().is_root(),
             "network namespaces need root"
         );
-        for binary in ["/usr/bin/patroni", "/usr/bin/patronictl", "/usr/bin/etcd"] {
-            ensure!(
-                Path::new(binary).exists(),
-                "{binary} not found; run scripts/bench-failover-patroni, which installs the Debian packages"
-            );
-        }
         let cluster = Self {
             layout: Layout::at(Path::new(STATE_DIR)),
             timeouts,
             bin_dir: postgres_bin_dir()?,
+            programs: programs.to_owned(),
         };
         Self::down().await?;
         net::up(Shape::One).await?;
@@ -228,14 +227,20 @@ impl Patroni {
         Ok(host_for_node(find_node(&leader.name)?))
     }
 
-    /// Injects a fault into the current primary, or into etcd. Returns the host that was the
-    /// primary.
+    /// Injects a fault into the current primary, and returns its host.
     pub async fn inject(&self, fault: Fault) -> Result<Host> {
         let primary = self.primary().await?;
         let name = primary.name;
         match fault {
             Fault::PostmasterKill => host::kill_postmaster(find_node(name)?, &self.data_dir(name))?,
-            Fault::PodKill => host::kill_all(find_node(name)?).await?,
+            Fault::PodKill | Fault::PodDelete => {
+                if fault == Fault::PodDelete {
+                    daemon::stop(&self.layout, &daemon_name(name), MIN_GRACE_PERIOD).await?;
+                }
+                host::kill_all(find_node(name)?).await?;
+                tokio::time::sleep(RESTART_DELAY).await;
+                self.start(name).await?;
+            }
             Fault::NodePartition => {
                 let mut faults = Faults::default();
                 faults.nodes.insert(name.to_owned(), Partition::BOTH);
@@ -245,9 +250,16 @@ impl Patroni {
             Fault::Switchover => {
                 let file = self.config_path(name).display().to_string();
                 // Without --candidate, Patroni picks the new primary, as it does in a failover.
-                run(&["patronictl", "-c", &file, "switchover", SCOPE, "--force"]).await?;
+                run(&[
+                    &self.program("patronictl"),
+                    "-c",
+                    &file,
+                    "switchover",
+                    SCOPE,
+                    "--force",
+                ])
+                .await?;
             }
-            Fault::EtcdDown => daemon::stop(&self.layout, ETCD_DAEMON, Duration::ZERO).await?,
         }
         Ok(primary)
     }
@@ -265,7 +277,7 @@ impl Patroni {
         Ok(())
     }
 
-    /// Waits until all three members run on the same timeline and one is the synchronous standby.
+    /// Waits until all three members run on the same timeline and both standbys are in the quorum.
     /// Returns the primary. On timeout, the error includes the reason and the end of the logs.
     pub async fn wait_for_healthy(&self, timeout: Duration) -> Result<Host> {
         wait_until(
@@ -289,23 +301,6 @@ impl Patroni {
             },
         )
         .await
-    }
-
-    /// Waits until a host other than `old` is the primary, and returns it. Returns `None` on
-    /// timeout.
-    pub async fn wait_for_new_primary(&self, old: &Host, timeout: Duration) -> Option<Host> {
-        wait_until(
-            "waiting for a new primary",
-            timeout,
-            POLL_INTERVAL,
-            || async {
-                let primary = self.primary().await?;
-                ensure!(primary != *old, "still {}", old.name);
-                Ok(primary)
-            },
-        )
-        .await
-        .ok()
     }
 
     /// Removes the cluster and its network, even if another process started it. Fails if a test bed
@@ -337,6 +332,10 @@ impl Patroni {
             remaining.join("; ")
         );
         Ok(())
+    }
+
+    fn program(&self, name: &str) -> String {
+        self.programs.join(name).display().to_string()
     }
 
     fn host_dir(&self, host: &str) -> PathBuf {
@@ -391,7 +390,7 @@ impl Patroni {
             name: daemon_name(name),
             netns: Some(node.netns()),
             command: host::isolated_command(&[
-                "/usr/bin/patroni",
+                &self.program("patroni"),
                 &self.config_path(name).display().to_string(),
             ]),
             cgroup: Some(cgroups::node_system_cgroup(node)),
@@ -467,9 +466,9 @@ mod tests {
     fn sample_state(customize: impl FnOnce(&mut ClusterState)) -> ClusterState {
         let mut state: ClusterState = serde_json::from_str(
             r#"{"members": [
-                {"name": "e1", "role": "replica", "state": "running", "timeline": 2, "lag": 0, "api_url": "x"},
+                {"name": "e1", "role": "quorum_standby", "state": "running", "timeline": 2, "lag": 0, "api_url": "x"},
                 {"name": "w1", "role": "leader", "state": "running", "timeline": 2},
-                {"name": "w2", "role": "sync_standby", "state": "streaming", "timeline": 2, "lag": 16}]}"#,
+                {"name": "w2", "role": "quorum_standby", "state": "streaming", "timeline": 2, "lag": 16}]}"#,
         )
         .unwrap();
         customize(&mut state);

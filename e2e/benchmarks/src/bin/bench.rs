@@ -193,6 +193,9 @@ enum BenchCommand {
     },
     /// Measure failovers of Patroni with etcd. The test bed must not be running.
     FailoverPatroni {
+        /// Folder of the programs patroni and patronictl.
+        #[arg(long, default_value = "/usr/bin")]
+        programs: std::path::PathBuf,
         /// Number of runs per case.
         #[arg(long, default_value_t = 3)]
         runs: usize,
@@ -366,6 +369,7 @@ async fn execute(bench: BenchCommand) -> Result<()> {
         }
         BenchCommand::FailoverPatroni { down: true, .. } => Patroni::down().await,
         BenchCommand::FailoverPatroni {
+            programs,
             runs,
             cases,
             clocks,
@@ -374,6 +378,7 @@ async fn execute(bench: BenchCommand) -> Result<()> {
             ..
         } => {
             let plan = patroni::bench::PatroniBenchOptions {
+                programs,
                 cases: patroni::bench::parse_cases(&cases)?,
                 runs,
                 settings: patroni::bench::select_settings(clocks.as_deref()),

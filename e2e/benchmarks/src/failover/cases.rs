@@ -19,6 +19,8 @@ pub enum FaultKind {
     PodFreeze,
     /// A graceful deletion of the primary's pod, a switchover, or an eviction.
     Graceful,
+    /// A change of the store replaces every pod, with one switchover.
+    RollingUpdate,
     /// Packets to the primary's node are dropped.
     InboundPartition,
     /// Packets from the primary's node are dropped.
@@ -52,15 +54,16 @@ pub enum FaultKind {
 use FaultKind::{
     ApiDown, ApiDownOnly, CanceledCommits, DiskFull, Flapping, Graceful, InboundPartition,
     NodePartition, OperatorDown, OutboundPartition, Pauses, PgdataWiped, PodFreeze, PodKill,
-    PostmasterKill, RegionPartition, SolePrimaryRegionPartition, StandbysLost,
+    PostmasterKill, RegionPartition, RollingUpdate, SolePrimaryRegionPartition, StandbysLost,
 };
 
-const NAMES: [(FaultKind, &str); 18] = [
+const NAMES: [(FaultKind, &str); 19] = [
     (PostmasterKill, "postmaster-kill"),
     (PodKill, "pod-kill"),
     (NodePartition, "node-cut"),
     (PodFreeze, "pod-freeze"),
     (Graceful, "graceful"),
+    (RollingUpdate, "rolling-update"),
     (InboundPartition, "cut-in"),
     (OutboundPartition, "cut-out"),
     (RegionPartition, "region-cut"),
@@ -133,13 +136,17 @@ pub struct FailoverCase {
     pub kind: FaultKind,
     /// Whether the API server is stopped during the fault.
     pub api_down: bool,
+    /// The variant of every run. If unset, the runs take turns.
+    fixed_variant: Option<&'static str>,
 }
 
 impl std::fmt::Display for FailoverCase {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let name = NAMES.iter().find(|(kind, _)| *kind == self.kind);
         f.write_str(name.map_or("?", |(_, name)| name))?;
-        f.write_str(if self.api_down { API_DOWN_SUFFIX } else { "" })
+        f.write_str(if self.api_down { API_DOWN_SUFFIX } else { "" })?;
+        self.fixed_variant
+            .map_or(Ok(()), |variant| write!(f, ":{variant}"))
     }
 }
 
@@ -150,13 +157,26 @@ impl FailoverCase {
         Self {
             kind,
             api_down: false,
+            fixed_variant: None,
         }
     }
 
-    /// Parses a case name. The error lists the valid names.
+    /// Parses a case name, which may end in a variant, as in `pod-kill:delete`. The error lists the valid names.
     pub fn parse(name: &str) -> Result<Self> {
         let names = || all().iter().map(ToString::to_string).collect::<Vec<_>>();
-        let found = all().into_iter().find(|case| case.to_string() == name);
+        let with_variants = all().into_iter().flat_map(|case| {
+            let variants = [1, 2, 3].map(|run| Some(case.variant(run)).filter(|v| !v.is_empty()));
+            [None]
+                .into_iter()
+                .chain(variants)
+                .map(move |fixed_variant| Self {
+                    fixed_variant,
+                    ..case
+                })
+        });
+        let found = with_variants
+            .into_iter()
+            .find(|case| case.to_string() == name);
         found.with_context(|| {
             format!(
                 "unknown case {name}; available cases: {}",
@@ -179,6 +199,9 @@ impl FailoverCase {
     /// are numbered from 1.
     #[must_use]
     pub fn variant(self, run: usize) -> &'static str {
+        if let Some(variant) = self.fixed_variant {
+            return variant;
+        }
         match (self.kind, self.api_down) {
             // Deletions, evictions and annotations all need the API server.
             (PodKill, true) | (ApiDown, _) => "kill",
@@ -195,7 +218,9 @@ impl FailoverCase {
     #[must_use]
     pub fn duration(self) -> Duration {
         let seconds = match self.kind {
-            PostmasterKill | PodKill | Graceful | PgdataWiped if !self.api_down => 0,
+            PostmasterKill | PodKill | Graceful | RollingUpdate | PgdataWiped if !self.api_down => {
+                0
+            }
             Flapping => 120,
             Pauses => 60,
             ApiDownOnly => 10,
@@ -222,7 +247,7 @@ impl FailoverCase {
     pub fn downtime_goal(self, detection_seconds: u32) -> Option<f64> {
         let detection = f64::from(detection_seconds);
         Some(match self.kind {
-            Graceful => 0.5,
+            Graceful | RollingUpdate => 0.5,
             PostmasterKill => 1.0,
             PodKill | OperatorDown | ApiDown => 2.0,
             NodePartition | PodFreeze if detection_seconds == 1 => 1.8,
@@ -250,8 +275,8 @@ pub fn all() -> Vec<FailoverCase> {
         OutboundPartition,
     ];
     cases.extend(with_api_down.map(|kind| FailoverCase {
-        kind,
         api_down: true,
+        ..FailoverCase::new(kind)
     }));
     // Cases that share a store run consecutively.
     cases.sort_by_key(|case| case.topology());
@@ -337,6 +362,11 @@ mod tests {
         assert_eq!(variants, ["delete", "promote", "drain", "delete"]);
         assert_eq!(FailoverCase::new(PodKill).variant(1), "delete");
         assert_eq!(FailoverCase::new(PodKill).variant(2), "kill");
+        assert_eq!(
+            FailoverCase::parse("pod-kill:kill").unwrap().variant(1),
+            "kill"
+        );
+        assert!(FailoverCase::parse("pod-kill:drain").is_err());
         let wiped = FailoverCase::new(PgdataWiped);
         assert_eq!(
             (wiped.variant(1), wiped.expected_failover(1)),

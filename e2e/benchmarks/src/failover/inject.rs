@@ -241,6 +241,20 @@ pub async fn request_switchover(scope: &TestNamespace, store: &str, instance: &s
     scope.patch(store, annotation).await
 }
 
+/// Changes the store's pod template, and waits until the operator has replaced every pod.
+pub async fn replace_pods(scope: &TestNamespace, store: &str) -> Result<()> {
+    let resource = scope.stores().get(store).await?;
+    let generation = resource.metadata.generation.unwrap_or_default();
+    let requests = json!({ "memory": format!("{}Mi", 128 + generation) });
+    scope
+        .patch(
+            store,
+            json!({ "spec": { "resources": { "requests": requests } } }),
+        )
+        .await?;
+    scope.wait_for_ready(store).await.map(drop)
+}
+
 /// Stops the API server without a grace period.
 pub async fn stop_api_server(testbed: &TestBed) -> Result<()> {
     daemon::stop(testbed.layout(), API_SERVER, Duration::ZERO).await

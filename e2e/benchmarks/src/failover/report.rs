@@ -22,6 +22,7 @@ pub fn aggregate(
         summarize("gap", "s", &|s| Some(s.gap)),
         summarize("writer", "s", &|s| Some(s.writer_gap)),
         summarize("libpq", "s", &|s| s.libpq_gap),
+        summarize("client/excess", "s", &|s| Some(s.libpq_gap? - s.gap)),
         summarize("lost", "rows", &|s| Some(to_f64(s.lost + s.duplicates))),
         summarize("dual", "rows", &|s| Some(to_f64(s.split_brain_commits))),
         summarize("stale", "s", &|s| Some(s.stale_read_window)),

@@ -175,7 +175,7 @@ impl FailoverRun<'_> {
         let mut violations = Vec::new();
         let fault = Box::pin(self.run_fault(&mut external));
         let (fault, libpq_gap) = match self.case.kind {
-            FaultKind::NodePartition => {
+            FaultKind::NodePartition | FaultKind::RollingUpdate => {
                 let libpq = self.libpq_clients(&target).await?;
                 let (fault, gap) = libpq.measure_gap(fault).await?;
                 (fault, Some(gap))

@@ -6,7 +6,7 @@
 //! reported.
 
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -26,9 +26,10 @@ use crate::failover::table;
 use crate::failover::target::{self, ConnectionTarget};
 
 /// The cases, in the order in which they run.
-pub const CASES: [Fault; 5] = [
+pub const CASES: [Fault; 6] = [
     Fault::PostmasterKill,
     Fault::PodKill,
+    Fault::PodDelete,
     Fault::NodePartition,
     Fault::PodFreeze,
     Fault::Switchover,
@@ -67,6 +68,8 @@ struct RunResult {
 /// The parameters of the Patroni benchmark.
 #[derive(Clone, Debug)]
 pub struct PatroniBenchOptions {
+    /// The folder of `patroni` and `patronictl`.
+    pub programs: PathBuf,
     pub cases: Vec<Fault>,
     /// The number of runs per case.
     pub runs: usize,
@@ -108,7 +111,7 @@ pub async fn bench(plan: &PatroniBenchOptions) -> Result<()> {
             timeouts.ttl, timeouts.loop_wait, timeouts.retry_timeout
         );
         let measured = async {
-            let cluster = Patroni::up(*timeouts).await?;
+            let cluster = Patroni::up(&plan.programs, *timeouts).await?;
             measure(&cluster, plan, suffix).await
         }
         .await;
@@ -313,8 +316,12 @@ async fn heal_after_recovery(
     injected: u64,
     app_client: &mut ClientProcess,
 ) -> Result<Option<Thaw>> {
-    // A killed postmaster can be restarted on the same host.
-    let excluded_host = (fault != Fault::PostmasterKill).then_some(old_primary.name);
+    // A restarted host can resume as the primary.
+    let restarts = matches!(
+        fault,
+        Fault::PostmasterKill | Fault::PodKill | Fault::PodDelete
+    );
+    let excluded_host = (!restarts).then_some(old_primary.name);
     let recovery_wait = |timeout| {
         let description = format!("waiting for recovery from {}", fault.name());
         (description, timeout)
@@ -419,7 +426,12 @@ mod tests {
     #[test]
     fn unknown_case_error_lists_available_cases() {
         assert_eq!(parse_cases("").unwrap(), CASES);
-        assert_eq!(parse_cases("graceful, pod-kill").unwrap().len(), 2);
+        assert_eq!(
+            parse_cases("graceful:promote, pod-kill:kill")
+                .unwrap()
+                .len(),
+            2
+        );
         let error = parse_cases("pod-kil").unwrap_err().to_string();
         assert!(
             error.contains("unknown case pod-kil; available cases: postmaster-kill"),

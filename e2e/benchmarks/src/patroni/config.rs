@@ -68,7 +68,10 @@ pub fn patroni_config(node: &Node, dir: &Path, bin: &Path, timeouts: PatroniTime
                 "loop_wait": timeouts.loop_wait,
                 "retry_timeout": timeouts.retry_timeout,
                 "maximum_lag_on_failover": 1_048_576,
-                "synchronous_mode": true,
+                // As in Domicile, every commit needs one of the two standbys, and a crash of PostgreSQL causes a failover.
+                "synchronous_mode": "quorum",
+                "synchronous_mode_strict": true,
+                "primary_start_timeout": 0,
                 "postgresql": {
                     "use_pg_rewind": true,
                     "use_slots": true,

@@ -135,6 +135,9 @@ impl FailoverRun<'_> {
                 let other = other.context("no other instance in the primary's region")?;
                 inject::request_switchover(scope, &self.fixture.store, &other.name).await?;
             }
+            (FaultKind::RollingUpdate, _) => {
+                inject::replace_pods(scope, &self.fixture.store).await?
+            }
             (FaultKind::NodePartition | FaultKind::CanceledCommits, _) => {
                 testbed
                     .partition_node(&primary.node, Partition::BOTH)
