@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use domicile_test_support::bench_results::BenchResult;
 use domicile_test_support::harness::TestNamespace;
+use jiff::Timestamp;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use super::{
     CLIENT, RightsBenchOptions, STORE, WRITE_PGBENCH_SCRIPT, force_checkpoint, set_worker_count,
@@ -18,8 +20,9 @@ use crate::rights::subjects;
 use crate::rights::workflow::query_ledger;
 
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(1800);
-/// The time that the application's clients get to connect before their commits are counted.
-const WARMUP_SECS: u32 = 2;
+const WINDOW: Duration = Duration::from_secs(15);
+/// The time before each window, in which a new worker connects and adapts to the load.
+const SETTLING_TIME: Duration = Duration::from_secs(5);
 
 /// Drains two backlogs of `plan.batch` requests, for the data subjects after `subject_offset`.
 pub(super) async fn measure(
@@ -29,35 +32,11 @@ pub(super) async fn measure(
     plan: &RightsBenchOptions,
 ) -> Result<Vec<BenchResult>> {
     let count = plan.batch;
-    let measure_baseline = async || {
-        force_checkpoint(scope).await?;
-        start_application(scope, plan.clients).await?;
-        let sql = format!(
-            "SELECT tstzrange(now(), clock_timestamp()) FROM pg_sleep({})",
-            plan.seconds
-        );
-        let period = scope.client_sql(CLIENT, &sql).await?;
-        stop_application(scope).await?;
-        commit_rate(scope, &period).await
-    };
-    let before = measure_baseline().await?;
     let busy = submit_backlog(scope, gateway, subject_offset, count).await?;
-    start_application(scope, plan.clients).await?;
-    let busy_rate = drain(scope, count).await?;
-    stop_application(scope).await?;
-    // Exclude the worker's startup, during which the application has the store to itself.
-    let sql = format!(
-        "SELECT tstzrange(min((s ->> 'finished_at')::timestamptz), max(c.closed_at)) \
-         FROM {CLOSED_TABLE}, jsonb_array_elements(c.steps) s WHERE c.submitted_at > '{}'",
-        busy.started_at
-    );
-    let during = commit_rate(scope, &query_ledger(scope, STORE, &sql).await?).await?;
-    let after = measure_baseline().await?;
-    println!(
-        "application commits: {before:.0}/s before the backlog, {during:.0}/s during it, {after:.0}/s after it"
-    );
-    // A vacuum can lower either baseline, which would flatter the ratio.
-    let without = before.max(after);
+    let windows = alternate_windows(scope, plan).await?;
+    set_worker_count(scope, 1).await?;
+    wait_for_empty_backlog(scope, DRAIN_TIMEOUT).await?;
+    let mut metrics = compare_windows(scope, &windows).await?;
     let busy_disorder = out_of_order_fraction(scope, &busy.started_at).await?;
 
     let idle = submit_backlog(scope, gateway, subject_offset + count, count).await?;
@@ -65,15 +44,11 @@ pub(super) async fn measure(
     let idle_disorder = out_of_order_fraction(scope, &idle.started_at).await?;
     let processes = domicile_processes()?;
     ensure_erased(scope, subject_offset, 2 * count).await?;
-    let mut metrics = vec![
+    metrics.extend([
         BenchResult::new("accept/bulk/rate", "1/s", &[busy.rate, idle.rate])?,
-        BenchResult::new("commit/without", "1/s", &[without])?,
-        BenchResult::new("commit/during", "1/s", &[during])?,
-        BenchResult::new("commit/ratio", "", &[during / without])?,
-        BenchResult::new("drain/rate", "steps/s", &[busy_rate])?,
         BenchResult::new("drain/rate/idle", "steps/s", &[idle_rate])?,
         BenchResult::new("drain/out-of-order", "", &[busy_disorder, idle_disorder])?,
-    ];
+    ]);
     for name in ["gateway", "worker"] {
         let matching = processes.iter().filter(|p| p.command == name);
         let peak_rss: Vec<f64> = matching.map(|p| p.peak_rss_mib).collect();
@@ -84,6 +59,70 @@ pub(super) async fn measure(
         )?);
     }
     Ok(metrics)
+}
+
+/// Runs the application throughout, and the worker in every second window. Returns the windows as `tstzrange`s. The first and the last
+/// have no worker.
+async fn alternate_windows(
+    scope: &TestNamespace,
+    plan: &RightsBenchOptions,
+) -> Result<Vec<String>> {
+    start_application(scope, plan.clients).await?;
+    sleep(WINDOW).await;
+    force_checkpoint(scope).await?;
+    let mut windows = Vec::new();
+    for index in 0..=2 * plan.runs {
+        set_worker_count(scope, index % 2).await?;
+        sleep(SETTLING_TIME).await;
+        let start = Timestamp::now();
+        sleep(WINDOW).await;
+        windows.push(format!("[{start},{})", Timestamp::now()));
+    }
+    stop_application(scope).await?;
+    Ok(windows)
+}
+
+/// Compares each window in which the worker had a backlog with the mean of its two neighbors.
+async fn compare_windows(scope: &TestNamespace, windows: &[String]) -> Result<Vec<BenchResult>> {
+    let mut commits = Vec::new();
+    for window in windows {
+        commits.push(commit_rate(scope, window).await?);
+    }
+    let (mut without, mut during, mut ratios, mut steps) = (vec![], vec![], vec![], vec![]);
+    for (rates, windows) in commits.windows(3).zip(windows.windows(3)).step_by(2) {
+        let Some(step_rate) = step_rate(scope, &windows[1]).await? else {
+            break;
+        };
+        println!(
+            "application commits per second without, with and without the worker: {rates:.0?}; {step_rate:.0} steps/s"
+        );
+        let baseline = f64::midpoint(rates[0], rates[2]);
+        without.push(baseline);
+        during.push(rates[1]);
+        ratios.push(rates[1] / baseline);
+        steps.push(step_rate);
+    }
+    ensure!(
+        !steps.is_empty(),
+        "the backlog did not last for one window: raise BATCH"
+    );
+    Ok(vec![
+        BenchResult::new("commit/without", "1/s", &without)?,
+        BenchResult::new("commit/during", "1/s", &during)?,
+        BenchResult::new("commit/ratio", "", &ratios)?,
+        BenchResult::new("drain/rate", "steps/s", &steps)?,
+    ])
+}
+
+/// Returns the steps per second within `period`, or `None` if the backlog did not outlast it.
+async fn step_rate(scope: &TestNamespace, period: &str) -> Result<Option<f64>> {
+    let sql = format!(
+        "SELECT count(*) FILTER (WHERE at <@ p) / extract(epoch FROM upper(p) - lower(p)) \
+         FROM {CLOSED_TABLE}, jsonb_array_elements(c.steps) s, CAST(s ->> 'finished_at' AS timestamptz) at, CAST('{period}' AS tstzrange) p \
+         GROUP BY p HAVING max(at) > upper(p)"
+    );
+    let rate = query_ledger(scope, STORE, &sql).await?;
+    Ok((!rate.is_empty()).then(|| rate.parse()).transpose()?)
 }
 
 /// Drains one backlog of `count` requests, without the application.
@@ -115,7 +154,7 @@ async fn start_application(scope: &TestNamespace, clients: usize) -> Result<()> 
     scope.client_sql(CLIENT, "TRUNCATE bench_insert").await?;
     let start = format!(
         "{WRITE_PGBENCH_SCRIPT} pgbench -n -f /tmp/insert.sql -c {clients} -j 2 -T {} \"$URI\" </dev/null >/tmp/app.out 2>&1 & \
-         echo $! >/tmp/app.pid; sleep {WARMUP_SECS}",
+         echo $! >/tmp/app.pid",
         DRAIN_TIMEOUT.as_secs()
     );
     scope.exec(CLIENT, &["sh", "-ec", &start]).await?;
@@ -201,7 +240,7 @@ pub(super) async fn submit_in_bulk(
                 response.status,
                 response.body
             );
-            tokio::time::sleep(Duration::from_secs(response.retry_after.unwrap_or(1))).await;
+            sleep(Duration::from_secs(response.retry_after.unwrap_or(1))).await;
         }
     }
     let rate = count as f64 / start.elapsed().as_secs_f64();
