@@ -88,14 +88,6 @@ pub fn create(name: &str) -> Result<()> {
 /// clients, and stalls for tenths of a second in every failover.
 const CPU_WEIGHT_FACTOR: u32 = 8;
 
-/// Sets a node's CPU weight, in percent of the default.
-pub fn set_node_cpu_weight(node: &Node, percent: u32) -> Result<()> {
-    for hierarchy in hierarchies()? {
-        set_cpu_weight(&hierarchy.mount.join(CGROUP).join(node.name), percent)?;
-    }
-    Ok(())
-}
-
 fn set_cpu_weight(dir: &Path, percent: u32) -> Result<()> {
     for (file, default_weight) in [("cpu.shares", 1024), ("cpu.weight", 100)] {
         let path = dir.join(file);

@@ -170,20 +170,8 @@ impl TestBed {
     }
 
     async fn resume_processes() -> Result<()> {
-        for node in &NODES {
-            cgroups::set_node_cpu_weight(node, 100)?;
-        }
         for uid in cgroups::frozen_pods()? {
             cgroups::freeze_pod(&uid, false).await?;
-        }
-        Ok(())
-    }
-
-    /// Lowers the CPU weight of a region's nodes until all faults are healed. On real hardware, a
-    /// partitioned region takes no CPU time from the others.
-    pub fn deprioritize_region(&self, region: &str) -> Result<()> {
-        for node in find_region(region)?.nodes() {
-            cgroups::set_node_cpu_weight(node, 5)?;
         }
         Ok(())
     }

@@ -18,6 +18,7 @@ use crate::restore::{
 
 /// Rounds in the store's history. Each round adds one customer and erases another.
 const ROUNDS: usize = 12;
+const DEFAULT_TAIL_SECONDS: u32 = 10;
 /// Number of data subjects erased between a backup and its restore.
 const ERASED_SUBJECTS: i64 = 10_000;
 
@@ -116,6 +117,12 @@ async fn switch_over(fixture: &Fixture, nodes: &mut [Option<Node>; 2], primary: 
 pub async fn measure_rpo(runs: usize) -> BenchResult {
     let fixture = Fixture::new(1, "Preferred");
     let backups = BackupFixture::new(&fixture, 1).await;
+    // The fixture uploads more often than a store does by default.
+    let destination = fixture.path(1, "backup/place.json");
+    let mut settings: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(&destination).unwrap()).unwrap();
+    *settings.get_mut("tailSeconds").unwrap() = DEFAULT_TAIL_SECONDS.into();
+    std::fs::write(destination, settings.to_string()).unwrap();
     let mut node = fixture.start(1);
     fixture.wait_for_ready(1).await;
     let tables = "CREATE TABLE customer AS SELECT 1 AS id; CREATE TABLE beat (at timestamptz DEFAULT clock_timestamp())";

@@ -248,8 +248,7 @@ impl Fixture {
     pub async fn lose(&self, cluster: usize) -> Result<()> {
         phase(&format!("partitioning the cluster {}", REGIONS[cluster]));
         let testbed = &self.scopes[0].harness().testbed;
-        testbed.partition_region(REGIONS[cluster].name).await?;
-        testbed.deprioritize_region(REGIONS[cluster].name)
+        testbed.partition_region(REGIONS[cluster].name).await
     }
 
     pub async fn heal(&self) -> Result<()> {
