@@ -1,5 +1,5 @@
 //! Compares a connector's throughput for bulk erasure and verification with the system's native
-//! tool running the same deletes.
+//! tool, which deletes the same records and then reads each batch back.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -35,7 +35,7 @@ pub async fn measure_ratio(kind: &SystemKind, runs: usize) -> BenchResult {
         let connector_time = erase_with_connector(&*connector, &identifiers).await;
         assert_eq!(system.count_records().await, 0, "{}", kind.name);
         system.seed(&identifiers, "text").await;
-        let baseline_time = system.delete_natively(&identifiers).await;
+        let baseline_time = system.erase_natively(&identifiers).await;
         assert_eq!(system.count_records().await, 0, "{} baseline", kind.name);
         let rate = |elapsed: Duration| f64::from(kind.subject_count) / elapsed.as_secs_f64();
         let (connector_rate, baseline_rate) = (rate(connector_time), rate(baseline_time));

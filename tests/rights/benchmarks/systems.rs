@@ -24,8 +24,7 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 
 use crate::servers::temp_dir;
 
-/// A worker's maximum batch size. Baselines that use transactions use the same size per
-/// transaction.
+/// A worker's maximum batch size. The baselines use it too.
 pub const BATCH_SIZE: usize = 256;
 /// The number of concurrent requests for systems that need one request per data subject.
 const CONCURRENCY: usize = 32;
@@ -36,9 +35,9 @@ pub trait BenchmarkSystem {
     fn target(&self) -> Target;
     /// Inserts records for `subjects`, each with `text` as its payload.
     fn seed<'a>(&'a self, subjects: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()>;
-    /// Deletes the seeded records with the system's native tool, or with the simplest possible
-    /// client. Returns the elapsed time.
-    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration>;
+    /// Deletes the seeded records with the system's native tool or the simplest possible client, and verifies
+    /// each batch with the cheapest read that would show a remaining record. Returns the elapsed time.
+    fn erase_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration>;
     /// Returns the number of records of all data subjects.
     fn count_records(&self) -> LocalBoxFuture<'_, usize>;
 }

@@ -234,13 +234,22 @@ impl KafkaTestClient {
     /// Returns the latest value for each partition and key, omitting keys whose latest record is a
     /// tombstone. Returns an empty map if the topic does not exist.
     pub async fn latest_values(&self, topic: &str) -> BTreeMap<(i32, Bytes), Bytes> {
+        self.latest_values_from(topic, &mut BTreeMap::new()).await
+    }
+
+    /// Does the same for the records from each partition's offset, and advances the offsets.
+    pub async fn latest_values_from(
+        &self,
+        topic: &str,
+        offsets: &mut BTreeMap<i32, i64>,
+    ) -> BTreeMap<(i32, Bytes), Bytes> {
         let mut latest = BTreeMap::new();
         for partition in 0..PARTITION_COUNT {
-            let mut offset = 0;
+            let offset = offsets.entry(partition).or_default();
             loop {
                 let fetch = FetchPartition::default()
                     .with_partition(partition)
-                    .with_fetch_offset(offset)
+                    .with_fetch_offset(*offset)
                     .with_partition_max_bytes(1 << 24);
                 let fetch = FetchTopic::default()
                     .with_topic(TopicName(str_bytes(topic)))
@@ -251,18 +260,21 @@ impl KafkaTestClient {
                     .await
                     .unwrap();
                 let partition_data = response.responses[0].partitions[0].clone();
-                if partition_data.error_code != 0 || offset >= partition_data.high_watermark {
+                if partition_data.error_code != 0 || *offset >= partition_data.high_watermark {
                     break;
                 }
                 let batches =
                     RecordBatchDecoder::decode_all(&mut partition_data.records.unwrap()).unwrap();
                 for record in batches.into_iter().flat_map(|batch| batch.records) {
-                    offset = record.offset + 1;
+                    *offset = record.offset + 1;
                     let key = (partition, record.key.unwrap());
                     match record.value {
                         Some(value) => latest.insert(key, value),
                         None => latest.remove(&key),
                     };
+                }
+                if *offset >= partition_data.high_watermark {
+                    break;
                 }
             }
         }

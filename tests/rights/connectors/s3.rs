@@ -200,7 +200,7 @@ impl S3Fixture {
     }
 
     /// Sends a request like `try_request`, and repeats it while the status is 503.
-    async fn request(
+    pub async fn request(
         &self,
         method: Method,
         object: &str,

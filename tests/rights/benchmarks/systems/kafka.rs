@@ -1,6 +1,7 @@
 //! Kafka, with one record per data subject in a compacted topic. The baseline writes tombstones
-//! directly to the known partitions.
+//! directly to the known partitions, and fetches the records that follow the previous batch.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -65,11 +66,19 @@ impl BenchmarkSystem for KafkaSystem {
         .boxed_local()
     }
 
-    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn erase_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
+            let (client, mut offsets) = (self.0.server.client(), BTreeMap::new());
+            client.latest_values_from("profiles", &mut offsets).await;
             let started_at = Instant::now();
             for batch in subjects.chunks(BATCH_SIZE) {
                 self.produce(batch, None).await;
+                assert!(
+                    client
+                        .latest_values_from("profiles", &mut offsets)
+                        .await
+                        .is_empty()
+                );
             }
             started_at.elapsed()
         }

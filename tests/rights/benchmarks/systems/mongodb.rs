@@ -1,5 +1,5 @@
 //! MongoDB, with four documents per data subject in two collections. The baseline uses the official
-//! driver with one `$in` per collection.
+//! driver to delete and then find with one `$in` per collection.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -64,7 +64,7 @@ impl BenchmarkSystem for MongoDbSystem {
         .boxed_local()
     }
 
-    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn erase_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
             let started_at = Instant::now();
             for batch in subjects.chunks(BATCH_SIZE) {
@@ -75,7 +75,8 @@ impl BenchmarkSystem for MongoDbSystem {
                         .collect();
                     let filter = doc! {field: {"$in": values}};
                     let collection = self.0.collection(collection);
-                    collection.delete_many(filter).await.unwrap();
+                    collection.delete_many(filter.clone()).await.unwrap();
+                    assert_eq!(collection.find_one(filter).await.unwrap(), None);
                 }
             }
             started_at.elapsed()

@@ -1,5 +1,5 @@
 //! MariaDB, with the same tables as the `postgresql` benchmark. The baseline runs `mariadb` with
-//! one `DELETE … IN` per table.
+//! one `DELETE … IN` and one `SELECT` per table.
 
 use std::path::Path;
 use std::time::Duration;
@@ -59,7 +59,7 @@ impl BenchmarkSystem for MysqlSystem {
         .boxed_local()
     }
 
-    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn erase_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
             let transactions = subjects.chunks(BATCH_SIZE).map(|batch| {
                 let ids = join_identifiers(batch, "customerId");
@@ -67,7 +67,10 @@ impl BenchmarkSystem for MysqlSystem {
                 format!(
                     "START TRANSACTION;\nDELETE FROM orders WHERE customer_id IN ({ids});\n\
                      DELETE FROM customers WHERE id IN ({ids});\n\
-                     DELETE FROM mails WHERE address IN ('{mails}');\nCOMMIT;\n"
+                     DELETE FROM mails WHERE address IN ('{mails}');\nCOMMIT;\n\
+                     SELECT EXISTS (SELECT 1 FROM orders WHERE customer_id IN ({ids})) \
+                       OR EXISTS (SELECT 1 FROM customers WHERE id IN ({ids})) \
+                       OR EXISTS (SELECT 1 FROM mails WHERE address IN ('{mails}'));\n"
                 )
             });
             time_command(

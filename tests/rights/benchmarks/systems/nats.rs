@@ -1,5 +1,5 @@
-//! NATS, with one NATS subject per data subject. The baseline sends one purge request for each,
-//! concurrently, with the official client.
+//! NATS, with one NATS subject per data subject. The baseline purges each, and then asks
+//! for its last message, concurrently and with the official client.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -38,14 +38,26 @@ impl BenchmarkSystem for NatsSystem {
         .boxed_local()
     }
 
-    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn erase_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
             let client = &self.0.server.connect_as_admin().await;
             let started_at = Instant::now();
             run_concurrently(subjects.iter(), async |identifiers| {
-                let filter = json!({"filter": format!("profile.{}", identifier_value(identifiers, "customerId"))});
-                let response = nats::jetstream_request(client, "STREAM.PURGE.ORDERS", filter).await;
+                let subject = format!("profile.{}", identifier_value(identifiers, "customerId"));
+                let response = nats::jetstream_request(
+                    client,
+                    "STREAM.PURGE.ORDERS",
+                    json!({"filter": subject}),
+                )
+                .await;
                 assert_eq!(response["purged"], 1, "{response}");
+                let response = nats::jetstream_request(
+                    client,
+                    "STREAM.MSG.GET.ORDERS",
+                    json!({"last_by_subj": subject}),
+                )
+                .await;
+                assert_eq!(response["error"]["code"], 404, "{response}");
             })
             .await;
             started_at.elapsed()

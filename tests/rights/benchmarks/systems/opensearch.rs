@@ -1,5 +1,5 @@
 //! OpenSearch, with three documents per data subject in two indices. The baseline runs
-//! `_delete_by_query` with a `terms` query per batch.
+//! `_delete_by_query` and `_count` with a `terms` query per batch.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -52,7 +52,7 @@ impl BenchmarkSystem for OpenSearchSystem {
         .boxed_local()
     }
 
-    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn erase_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
             let started_at = Instant::now();
             for batch in subjects.chunks(BATCH_SIZE) {
@@ -67,6 +67,12 @@ impl BenchmarkSystem for OpenSearchSystem {
                     let query = json!({"query": {"terms": {field: values}}});
                     let path = format!("/{index}/_delete_by_query?refresh=true");
                     self.0.server.request("POST", &path, &query).await;
+                    let remaining = self
+                        .0
+                        .server
+                        .request("POST", &format!("/{index}/_count"), &query)
+                        .await;
+                    assert_eq!(remaining["count"], 0);
                 }
             }
             started_at.elapsed()

@@ -1,5 +1,5 @@
 //! PostgreSQL, with three tables and the indexes that docs/targets/postgresql.md recommends. The
-//! baseline runs `psql` with one `DELETE … = ANY` per table.
+//! baseline runs `psql` with one `DELETE … = ANY` and one `SELECT` per table.
 
 use std::path::Path;
 use std::process::Command;
@@ -69,7 +69,7 @@ impl BenchmarkSystem for PostgresSystem {
         .boxed_local()
     }
 
-    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn erase_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
             let transactions = subjects.chunks(BATCH_SIZE).map(|batch| {
                 let (ids, mails) = (
@@ -79,7 +79,10 @@ impl BenchmarkSystem for PostgresSystem {
                 format!(
                     "BEGIN;\nDELETE FROM orders WHERE customer_id = ANY ('{{{ids}}}');\n\
                      DELETE FROM customers WHERE id = ANY ('{{{ids}}}');\n\
-                     DELETE FROM mails WHERE address = ANY ('{{{mails}}}');\nCOMMIT;\n"
+                     DELETE FROM mails WHERE address = ANY ('{{{mails}}}');\nCOMMIT;\n\
+                     SELECT 1 / (NOT EXISTS (SELECT FROM orders WHERE customer_id = ANY ('{{{ids}}}')) \
+                       AND NOT EXISTS (SELECT FROM customers WHERE id = ANY ('{{{ids}}}')) \
+                       AND NOT EXISTS (SELECT FROM mails WHERE address = ANY ('{{{mails}}}')))::int;\n"
                 )
             });
             let mut psql = Command::new(postgres_bin_dir().join("psql"));

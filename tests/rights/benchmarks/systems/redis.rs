@@ -1,16 +1,15 @@
-//! Redis, with two keys of known name per data subject. The baseline runs `redis-cli --pipe` with
-//! one UNLINK per subject.
+//! Redis, with two keys of known name per data subject. The baseline sends one `UNLINK` and one
+//! `EXISTS` per batch.
 
 use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use domicile::requests::model::Identifiers;
 use domicile::requests::workflow_file::Target;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 
-use super::{BenchmarkSystem, copy_credentials, identifier_value, time_command};
+use super::{BATCH_SIZE, BenchmarkSystem, copy_credentials, identifier_value};
 use crate::connectors::redis::{self as fixtures, all_keys};
 
 struct RedisSystem(fixtures::RedisFixture, &'static str);
@@ -48,14 +47,21 @@ impl BenchmarkSystem for RedisSystem {
         .boxed_local()
     }
 
-    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn erase_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
-            let lines = subjects
-                .iter()
-                .map(|p| format!("UNLINK {}\r\n", keys(p).join(" ")));
-            let mut cli = Command::new("redis-cli");
-            cli.args(["-u", &self.0.server.url(), "--pipe"]);
-            time_command(cli, &lines.collect::<String>()).await
+            let mut client = self.0.server.admin().await;
+            let started_at = Instant::now();
+            for batch in subjects.chunks(BATCH_SIZE) {
+                let keys = Vec::from_iter(batch.iter().flat_map(keys));
+                for (command, expected) in [("UNLINK", keys.len()), ("EXISTS", 0)] {
+                    let count = redis::cmd(command)
+                        .arg(&keys)
+                        .query_async::<usize>(&mut client)
+                        .await;
+                    assert_eq!(count.unwrap(), expected, "{command}");
+                }
+            }
+            started_at.elapsed()
         }
         .boxed_local()
     }

@@ -1,9 +1,11 @@
-//! MinIO, with an unversioned bucket. The baseline calls DeleteObjects.
+//! MinIO, with an unversioned bucket. The baseline calls DeleteObjects, and then HeadObject
+//! for each known name or ListObjects for each prefix.
 //!
 //! Each data subject has either two objects of known name, or ten objects under a prefix that must
 //! be listed first.
 
 use std::path::Path;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -19,6 +21,8 @@ use rusty_s3::Method;
 
 use super::{BATCH_SIZE, BenchmarkSystem, copy_credentials, identifier_value, run_concurrently};
 use crate::connectors::s3::{self, S3Fixture};
+
+static KEY_REGEX: LazyLock<Regex> = LazyLock::new(|| Regex::new("<Key>(.*?)</Key>").unwrap());
 
 struct S3System {
     bucket: S3Fixture,
@@ -78,8 +82,9 @@ impl S3System {
             .bucket
             .request_ok(Method::Get, "", &query, &[], "")
             .await;
-        let key = Regex::new("<Key>(.*?)</Key>").unwrap();
-        let objects = key.captures_iter(&list.body).map(|key| key[1].to_owned());
+        let objects = KEY_REGEX
+            .captures_iter(&list.body)
+            .map(|key| key[1].to_owned());
         objects.collect()
     }
 }
@@ -113,7 +118,7 @@ impl BenchmarkSystem for S3System {
         .boxed_local()
     }
 
-    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn erase_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
             let started_at = Instant::now();
             for batch in subjects.chunks(BATCH_SIZE) {
@@ -127,6 +132,23 @@ impl BenchmarkSystem for S3System {
                 };
                 for objects in keys.chunks(1_000) {
                     self.delete(objects).await;
+                }
+                if self.by_prefix {
+                    let lists = run_concurrently(batch.iter(), |p| async {
+                        self.list(&subject_prefix(p)).await
+                    });
+                    assert!(lists.await.concat().is_empty());
+                } else {
+                    run_concurrently(keys.iter(), async |key| {
+                        assert_eq!(
+                            self.bucket
+                                .request(Method::Head, key, &[], &[], "")
+                                .await
+                                .status,
+                            404
+                        );
+                    })
+                    .await;
                 }
             }
             started_at.elapsed()

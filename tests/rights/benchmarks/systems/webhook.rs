@@ -1,5 +1,5 @@
-//! The example webhook service. The baseline calls its `erase` function directly on the database,
-//! for one data subject at a time.
+//! The example webhook service. The baseline calls its `erase` and `probe` functions directly on
+//! the database, for one data subject at a time.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use serde_json::json;
 use super::{BenchmarkSystem, copy_credentials, identifier_value, time_command};
 use crate::connectors::webhook::{self, WebhookFixture};
 
-/// Loads the service's source up to its HTTP handler and calls `erase` for each email address on
+/// Loads the service's source up to its HTTP handler and calls both functions for each email address on
 /// stdin.
 const BASELINE_SCRIPT: &str = r"
 import json, os, sqlite3, sys
@@ -21,6 +21,8 @@ exec(open('service.py').read().split('\nclass Service')[0])
 for email in json.load(sys.stdin):
     with sqlite3.connect(os.environ['DATABASE']) as db:
         erase(db, [email])
+    with sqlite3.connect(os.environ['DATABASE']) as db:
+        assert probe(db, [email]) == 'gone'
 ";
 
 struct WebhookSystem(WebhookFixture, &'static str);
@@ -54,7 +56,7 @@ impl BenchmarkSystem for WebhookSystem {
         .boxed_local()
     }
 
-    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn erase_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
             let mut python = self.0.python();
             python.args(["-c", BASELINE_SCRIPT]);
