@@ -14,6 +14,7 @@ mod drill_shadow_workflow;
 mod drill_simulators;
 mod drills;
 mod fixture;
+mod manual;
 mod namespaces;
 mod operator;
 mod operator_processes;

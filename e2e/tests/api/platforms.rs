@@ -15,7 +15,7 @@ use super::fixture::{ApiFixture, POLL_INTERVAL, WAIT_TIMEOUT, repo_root};
 use super::without_node_labels::rejects_indistinguishable_regions;
 
 /// The group and kind of the platforms' own resources in the examples.
-const PLATFORM_KINDS: [(&str, &str); 5] = [
+pub(super) const PLATFORM_KINDS: [(&str, &str); 5] = [
     ("cloud.google.com", "BackendConfig"),
     ("gateway.networking.k8s.io", "BackendTLSPolicy"),
     ("gateway.networking.k8s.io", "Gateway"),
@@ -27,7 +27,7 @@ const PLATFORM_KINDS: [(&str, &str); 5] = [
 async fn accepts_platform_examples() -> Result<()> {
     tools::ensure(&[HELM]).await?;
     let fixture = ApiFixture::without_crds().await?;
-    install_schemaless_crds(&fixture).await?;
+    install_schemaless_crds(&fixture, &PLATFORM_KINDS).await?;
     fixture.install_crds().await?;
     fixture.create_namespace("domicile-system").await?;
     step("admission policies", enforce_admission(&fixture)).await?;
@@ -42,8 +42,11 @@ async fn kubectl(fixture: &ApiFixture, arguments: &str) -> Result<String> {
     fixture.kubectl(&Vec::from_iter(arguments.split(' '))).await
 }
 
-async fn install_schemaless_crds(fixture: &ApiFixture) -> Result<()> {
-    for (group, kind) in PLATFORM_KINDS {
+pub(super) async fn install_schemaless_crds(
+    fixture: &ApiFixture,
+    kinds: &[(&str, &str)],
+) -> Result<()> {
+    for (group, kind) in kinds {
         let plural = ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind)).plural;
         let schema = json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });
         let crd = json!({
