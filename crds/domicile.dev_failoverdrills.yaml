@@ -138,12 +138,12 @@ spec:
                     default: PodKilled
                     description: >-
                       Type of fault. `PodKilled` deletes the primary's pod without a grace period.
-                      `HandOver` performs a planned switchover. `Frozen` suspends the primary, and its
-                      open sessions hang. `ZoneLost` and `RegionLost` suspend all instances in a zone or
-                      Region, and their sessions are terminated after a few seconds. `ClusterLost` does
-                      the same to all instances in the primary's Kubernetes cluster. It requires a
-                      multi-cluster store, and the same FailoverDrill in that cluster and in at least one
-                      other. Defaults to `PodKilled`.
+                      `Switchover` (or `HandOver`) performs a planned switchover. `Frozen` suspends the
+                      primary, and its open sessions hang. `ZoneLost` and `RegionLost` suspend all
+                      instances in a zone or Region, and their sessions are terminated after a few seconds.
+                      `ClusterLost` does the same to all instances in the primary's Kubernetes cluster.
+                      It requires a multi-cluster store, and the same FailoverDrill in that cluster
+                      and in at least one other. Defaults to `PodKilled`.
                     enum:
                     - PodKilled
                     - HandOver
@@ -151,6 +151,7 @@ spec:
                     - ZoneLost
                     - RegionLost
                     - ClusterLost
+                    - Switchover
                     type: string
                   zone:
                     description: >-

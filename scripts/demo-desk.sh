@@ -48,8 +48,8 @@ leave_desk_open() {
   say
   say "A tamper-evident audit log records who approved a request or downloaded an export, and when:"
   step "wait for the operator to sign the audit log" kubectl wait --for=create configmap/consumers-record --namespace records --timeout=180s
-  say "\$ kubectl domicile requests consumers --record audit-log.jsonl --as-account privacy-lead -n records"
-  kubectl domicile requests consumers --record "$work/audit-log.jsonl" --as-account privacy-lead --namespace records
+  say "\$ kubectl domicile requests consumers --audit-log audit-log.jsonl --as-account privacy-lead -n records"
+  kubectl domicile requests consumers --audit-log "$work/audit-log.jsonl" --as-account privacy-lead --namespace records
   say "\$ kubectl domicile verify audit-log.jsonl"
   kubectl domicile verify "$work/audit-log.jsonl"
 }

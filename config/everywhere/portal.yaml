@@ -19,4 +19,4 @@
 # Visitors type their address in any case.
 - op: add
   path: /spec/resolve/compare
-  value: [{column: email, like: AnyCase}]
+  value: [{column: email, like: CaseInsensitive}]

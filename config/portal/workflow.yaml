@@ -28,5 +28,5 @@ spec:
     target: accounts
     table: customer
     where: {email: email}
-    compare: [{column: email, like: AnyCase}]
+    compare: [{column: email, like: CaseInsensitive}]
     yields: {customerId: id}

@@ -42,7 +42,7 @@ spec:
       min: 1
       max: 1
 ---
-# `kubectl domicile file` and `kubectl domicile desk` authenticate as this ServiceAccount by default.
+# `kubectl domicile import` and `kubectl domicile desk` authenticate as this ServiceAccount by default.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -61,7 +61,7 @@ spec:
   # If the RulesComplete condition reports data that the rules do not cover, you can accept the omission. Accepted omissions appear in the
   # evidence of every request.
   #   acceptedOmissions:
-  #   - {target: accounts, omission: audit.orders_history, reason: NobodyInIt}
+  #   - {target: accounts, omission: audit.orders_history, reason: NoPersonalData}
   #
   # nobodyFound sets what happens if no target has data that matches a request: Review holds it for manual review, and Close closes it.
   nobodyFound:

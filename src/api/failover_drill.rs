@@ -145,8 +145,8 @@ fn default_start_within() -> i32 {
 #[x_kube(validation = Rule::new("!has(self.zone) || self.type == 'ZoneLost'").message("zone applies only to the fault type ZoneLost: remove it, or change the type").field_path(".zone"))]
 #[x_kube(validation = Rule::new("!has(self.region) || self.type == 'RegionLost'").message("region applies only to the fault type RegionLost: remove it, or change the type").field_path(".region"))]
 pub struct DrillFault {
-    /// Type of fault. `PodKilled` deletes the primary's pod without a grace period. `HandOver` performs a planned switchover. `Frozen`
-    /// suspends the primary, and its open sessions hang. `ZoneLost` and `RegionLost` suspend all instances in a zone or Region, and their
+    /// Type of fault. `PodKilled` deletes the primary's pod without a grace period. `Switchover` (or `HandOver`) performs a planned
+    /// switchover. `Frozen` suspends the primary, and its open sessions hang. `ZoneLost` and `RegionLost` suspend all instances in a zone or Region, and their
     /// sessions are terminated after a few seconds. `ClusterLost` does the same to all instances in the primary's Kubernetes cluster. It
     /// requires a multi-cluster store, and the same FailoverDrill in that cluster and in at least one other. Defaults to `PodKilled`.
     #[serde(default, rename = "type")]
@@ -199,11 +199,13 @@ impl DrillFault {
 
 /// Type of fault that a drill injects.
 #[derive(JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[schemars(transform = crate::schema::with_aliases(&["Switchover"]))]
 pub enum FaultKind {
     /// The primary's pod is deleted without a grace period.
     #[default]
     PodKilled,
     /// The primary performs a switchover.
+    #[serde(alias = "Switchover")]
     HandOver,
     /// The primary is suspended, as if its node had frozen.
     Frozen,

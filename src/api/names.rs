@@ -338,7 +338,7 @@ pub mod rights {
     pub const GROUP_ROLE: &str = "domicile_rights";
     /// HTTPS port of the gateway API.
     pub const GATEWAY_PORT: u16 = 8443;
-    /// Default ServiceAccount as which the CLI authenticates in `kubectl domicile file` and
+    /// Default ServiceAccount as which the CLI authenticates in `kubectl domicile import` and
     /// `kubectl domicile desk`. Despite the name, the pods of the desk (the web console) do not run
     /// as it; [`desk`] names their ServiceAccount.
     pub const FRONT_DESK: &str = "front-desk";

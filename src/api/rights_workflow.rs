@@ -414,7 +414,7 @@ pub type WhenNobody = NoMatchAction;
 /// A place that is not covered by a target's rules, and the justification for accepting that.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("self.reason == 'NobodyInIt' || has(self.because)").message("the field 'because' is required unless reason is NobodyInIt: explain why the personal data may be kept or how it is erased. The text is recorded in the evidence of each request").field_path(".because"))]
+#[x_kube(validation = Rule::new("self.reason in ['NoPersonalData', 'NobodyInIt'] || has(self.because)").message("the field 'because' is required unless reason is NoPersonalData: explain why the personal data may be kept or how it is erased. The text is recorded in the evidence of each request").field_path(".because"))]
 pub struct AcceptedOmission {
     /// Name of the target that has the omission.
     #[schemars(length(min = 1, max = 63))]
@@ -425,13 +425,13 @@ pub struct AcceptedOmission {
     #[schemars(length(min = 1, max = 500))]
     pub omission: String,
 
-    /// Reason for accepting the omission. `NobodyInIt`: the omitted table or other location holds no personal data of the data subjects who
-    /// submit privacy requests. `ErasedOtherwise`: the data is erased by other means, such as a job or expiry. `KeptKnowingly`: the data is
-    /// retained deliberately.
+    /// Reason for accepting the omission. `NoPersonalData` (or `NobodyInIt`): the omitted table or other location holds no personal data of
+    /// the data subjects who submit privacy requests. `ErasedSeparately` (or `ErasedOtherwise`): the data is erased by other means, such as
+    /// a job or expiry. `Retained` (or `KeptKnowingly`): the data is retained deliberately.
     pub reason: AcceptedBecause,
 
     /// Free-text justification for accepting the omission. It is recorded in the evidence of each privacy request. Required unless `reason`
-    /// is `NobodyInIt`. Do not include personal data.
+    /// is `NoPersonalData`. Do not include personal data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 500))]
     pub because: Option<String>,
@@ -439,12 +439,16 @@ pub struct AcceptedOmission {
 
 /// Reason for accepting an omission.
 #[derive(JsonSchema, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[schemars(transform = crate::schema::with_aliases(&["NoPersonalData", "ErasedSeparately", "Retained"]))]
 pub enum AcceptedBecause {
     /// It holds no personal data of the data subjects who submit requests.
+    #[serde(alias = "NoPersonalData")]
     NobodyInIt,
     /// The data is erased by other means, such as a job or expiry.
+    #[serde(alias = "ErasedSeparately")]
     ErasedOtherwise,
     /// The data is retained deliberately.
+    #[serde(alias = "Retained")]
     KeptKnowingly,
 }
 

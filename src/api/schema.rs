@@ -4,6 +4,7 @@
 //! costly, and a single object could fill etcd.
 
 use schemars::{Schema, SchemaGenerator, json_schema};
+use serde_json::{Value, json};
 
 use super::table_name;
 
@@ -18,6 +19,21 @@ pub fn label_map_schema(_: &mut SchemaGenerator) -> Schema {
             "pattern": "^(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?$"
         }
     })
+}
+
+/// Adds an enum's serde aliases to its schema, because schemars omits them.
+///
+/// Values are always serialized under their original names, which digests, evidence and signed reports contain.
+pub(crate) fn with_aliases(aliases: &'static [&str]) -> impl FnMut(&mut Schema) {
+    move |schema| {
+        if let Some(variants) = schema.get_mut("oneOf").and_then(Value::as_array_mut) {
+            variants.extend(
+                aliases
+                    .iter()
+                    .map(|alias| json!({"type": "string", "const": alias})),
+            );
+        }
+    }
 }
 
 pub(crate) const UUID_PATTERN: &str = "^[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}$";

@@ -1,4 +1,4 @@
-//! Sets the annotations through which `kubectl domicile` commands, such as `promote` and `fence`,
+//! Sets the annotations through which `kubectl domicile` commands, such as `switchover` and `fence`,
 //! request an action on a custom resource. Concurrent updates of the resource are not overwritten.
 
 use std::fmt::Debug;

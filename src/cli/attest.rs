@@ -101,7 +101,7 @@ impl VerifyCommand {
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "verify-options")]
 pub struct VerifyArgs {
-    /// File to verify: the output of `attest -o` or `drill-report --out`, or an audit log from `requests --record` or the desk.
+    /// File to verify: the output of `attest -o` or `drill-report --out`, or an audit log from `requests --audit-log` or the desk.
     pub file: PathBuf,
     /// Trusted public key of the operator, as a PEM file or a key ID (64 hex digits). Can be repeated. For a multi-cluster
     /// store, pass the key of every cluster's operator.

@@ -93,7 +93,9 @@ pub fn render(store: &PrivacyDataStore, now: Timestamp) -> String {
     let has_backups = has_backups.is_some_and(|backup_status| !backup_status.backups.is_empty());
     match &store.spec.backup {
         None if has_backups => out.push_str("backups are disabled; existing backups are kept\n"),
-        None => out.push_str("backups are not configured; see docs/backups/backups.md to enable them\n"),
+        None => {
+            out.push_str("backups are not configured; see docs/backups/backups.md to enable them\n")
+        }
         Some(backup) => {
             let _ = writeln!(
                 out,

@@ -1,4 +1,4 @@
-//! `kubectl domicile file TABLE --workflow WORKFLOW`: submits ("files") a privacy request, such as
+//! `kubectl domicile import TABLE --workflow WORKFLOW`: submits a privacy request, such as
 //! an erasure or access request, for each row of the spreadsheet `TABLE`. The requests go to the
 //! gateway (HTTPS API) of the named `RightsWorkflow`.
 //!
@@ -47,7 +47,7 @@ use domicile_spreadsheet::{SpreadsheetError, parse_spreadsheet, results};
 /// Exit status if some rows were not submitted.
 const EXIT_PARTIAL_IMPORT: u8 = 3;
 
-/// The command line of `file`.
+/// The command line of `import`.
 #[derive(Debug, clap::Args)]
 pub struct ImportCommand {
     /// Path to the spreadsheet.
@@ -75,7 +75,7 @@ impl ImportCommand {
     }
 }
 
-/// Options of `file`: where to submit the requests, and how to parse the spreadsheet.
+/// Options of `import`: where to submit the requests, and how to parse the spreadsheet.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ImportArgs {
     /// Name of the RightsWorkflow.
@@ -121,10 +121,10 @@ pub struct ImportArgs {
     /// zeros were removed.
     #[arg(long, value_name = "IDENTIFIER=N", value_parser = settings::parse_digit_count, help_heading = SPREADSHEET_HEADING)]
     pub digits: Vec<(String, DigitCount)>,
-    /// What to do with rows that are hidden by a filter: `file` submits them, and `leave-out` skips them.
+    /// What to do with rows that are hidden by a filter: `submit` submits them, and `skip` skips them.
     #[arg(long, value_name = "ACTION", value_parser = settings::parse_row_action, help_heading = SPREADSHEET_HEADING)]
     pub hidden_rows: Option<RowAction>,
-    /// What to do with a group of rows: GROUP=file submits them, and GROUP=leave-out skips them. GROUP is "D:Rejected" for rows with
+    /// What to do with a group of rows: GROUP=submit submits them, and GROUP=skip skips them. GROUP is "D:Rejected" for rows with
     /// the status Rejected in column D, "struck" for struck-through rows, or "below:4" for rows below the heading in row 4. "D:*" and
     /// "below:*" match any other status or heading.
     #[arg(long, value_name = "GROUP=ACTION", value_parser = settings::parse_row_decision, help_heading = SPREADSHEET_HEADING)]

@@ -47,7 +47,8 @@ pub enum Command<DeskServerArgs: clap::Args = desk::NoDeskServer> {
     ///
     /// Shows a preview and asks for confirmation first. Exits with status 3 if some rows were not submitted. With `-o json` there is no
     /// prompt: the command prints only the preview unless you add --yes.
-    File(Box<bulk_import::ImportCommand>),
+    #[command(visible_alias = "file")]
+    Import(Box<bulk_import::ImportCommand>),
     /// Serve a workflow's desk (web console) on localhost, authenticated as a ServiceAccount.
     Desk {
         #[command(flatten)]
@@ -66,15 +67,15 @@ pub enum Command<DeskServerArgs: clap::Args = desk::NoDeskServer> {
     /// Show the ten statements with the highest total execution time, with literal values removed.
     Slow(slow::SlowCommand),
     /// Promote a standby to primary (switchover).
-    #[command(visible_alias = "switchover")]
-    Promote(promote_and_fence::PromoteCommand),
+    #[command(visible_alias = "promote")]
+    Switchover(promote_and_fence::PromoteCommand),
     /// Run a failover drill: inject a fault into a store under load. Exits with status 0 if the drill passes and 3 if it fails.
     Drill(drill::DrillCommand),
     /// Fence an instance: stop PostgreSQL on it and prevent its promotion.
     Fence(promote_and_fence::FenceCommand),
     /// Rotate a store's certificate authority (CA), with a grace period for clients to trust the new CA.
-    #[command(visible_alias = "rotate-ca")]
-    RotateAuthority(rotate_ca::RotateCaCommand),
+    #[command(visible_alias = "rotate-authority")]
+    RotateCa(rotate_ca::RotateCaCommand),
     /// Print the Secret that a multi-cluster store needs in every Kubernetes cluster.
     ///
     /// Pipe the output into `kubectl apply` or into your tool for encrypting Secrets. For an existing store, the Secret contains the
@@ -106,17 +107,17 @@ impl<DeskServerArgs: clap::Args> Command<DeskServerArgs> {
             Self::Scan(command) => return Box::pin(command.execute()).await,
             Self::Lookup(command) => Box::pin(command.execute()).await?,
             Self::Holds(command) => Box::pin(command.execute()).await?,
-            Self::File(command) => return Box::pin(command.execute()).await,
+            Self::Import(command) => return Box::pin(command.execute()).await,
             Self::Desk { command, .. } => Box::pin(command.execute()).await?,
             Self::Backups(command) => Box::pin(command.execute()).await?,
             Self::Psql(command) => Box::pin(command.execute()).await?,
             Self::Blocked(command) => Box::pin(command.execute()).await?,
             Self::Report(command) => Box::pin(command.execute()).await?,
             Self::Slow(command) => Box::pin(command.execute()).await?,
-            Self::Promote(command) => Box::pin(command.execute()).await?,
+            Self::Switchover(command) => Box::pin(command.execute()).await?,
             Self::Drill(command) => return Box::pin(command.execute()).await,
             Self::Fence(command) => Box::pin(command.execute(true)).await?,
-            Self::RotateAuthority(command) => Box::pin(command.execute()).await?,
+            Self::RotateCa(command) => Box::pin(command.execute()).await?,
             Self::SharedSecret(command) => Box::pin(command.execute()).await?,
             Self::AcceptLostKeys(command) => Box::pin(command.execute()).await?,
             Self::Unfence(command) => Box::pin(command.execute(false)).await?,
@@ -134,21 +135,43 @@ mod tests {
     use super::*;
     use clap::Parser as _;
 
-    #[derive(clap::Parser)]
+    #[derive(Debug, clap::Parser)]
     struct TestCli {
         #[command(subcommand)]
         command: Command,
     }
 
     #[test]
-    fn aliases_select_their_commands() {
-        let parse = |alias: &str| {
-            TestCli::try_parse_from(["domicile", alias, "books"])
-                .unwrap()
-                .command
+    fn old_names_mean_the_same_as_standard_names() {
+        let parse = |line: &str| {
+            let parsed = TestCli::try_parse_from(format!("domicile {line}").split_whitespace());
+            format!("{:?}", parsed.unwrap())
         };
-        assert!(matches!(parse("switchover"), Command::Promote(_)));
-        assert!(matches!(parse("rotate-ca"), Command::RotateAuthority(_)));
+        for (standard, old) in [
+            ("switchover s", "promote s"),
+            (
+                "rotate-ca s --grace-period 1m",
+                "rotate-authority s --clients-have 1m",
+            ),
+            (
+                "shared-secret s --next-ca --grace-period 1m",
+                "shared-secret s --next-ca --clients-have 1m",
+            ),
+            (
+                "drill s --fault switchover --rto-seconds 3",
+                "drill s --fault hand-over --writes-again-seconds 3",
+            ),
+            (
+                "requests w --as-account a --audit-log f",
+                "requests w --as-account a --record f",
+            ),
+            (
+                "import f -w w --hidden-rows skip --rows struck=submit",
+                "file f -w w --hidden-rows leave-out --rows struck=file",
+            ),
+        ] {
+            assert_eq!(parse(standard), parse(old));
+        }
     }
 
     #[test]
@@ -166,7 +189,7 @@ mod tests {
             "holds place w --identifier email --basis other --reference 7 --as-account a",
             "holds review w 019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11 --as-account a",
             "verify a.json",
-            "file a.csv -w w",
+            "import a.csv -w w",
         ] {
             let parses = |flag: &str| {
                 TestCli::try_parse_from(format!("domicile {command} {flag}").split_whitespace())

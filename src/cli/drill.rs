@@ -71,8 +71,8 @@ pub struct DrillArgs {
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(i32).range(1..=2000))]
     pub commits_per_second: i32,
     /// Recovery time objective (RTO): the drill fails if no commit is acknowledged for more than this many seconds (1 to 600).
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(i32).range(1..=600))]
-    pub writes_again_seconds: i32,
+    #[arg(long, visible_alias = "writes-again-seconds", value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(i32).range(1..=600))]
+    pub rto_seconds: i32,
     /// Also test this RightsWorkflow: the drill submits erasure requests for synthetic data subjects to a shadow copy of the workflow.
     #[arg(long, value_name = "NAME")]
     pub workflow: Option<String>,
@@ -100,7 +100,8 @@ pub enum FaultArg {
     /// Delete the primary pod without a grace period.
     PodKilled,
     /// Request a switchover, as for planned maintenance.
-    HandOver,
+    #[value(alias = "hand-over")]
+    Switchover,
     /// Freeze the primary, as if its node hung.
     Frozen,
     /// Simulate a zone outage: freeze all instances in the primary's zone.
@@ -115,7 +116,7 @@ impl From<FaultArg> for FaultKind {
     fn from(name: FaultArg) -> Self {
         match name {
             FaultArg::PodKilled => Self::PodKilled,
-            FaultArg::HandOver => Self::HandOver,
+            FaultArg::Switchover => Self::HandOver,
             FaultArg::Frozen => Self::Frozen,
             FaultArg::ZoneLost => Self::ZoneLost,
             FaultArg::RegionLost => Self::RegionLost,

@@ -1,4 +1,4 @@
-//! `kubectl domicile promote`, `fence` and `unfence`: change the primary of a store (PostgreSQL
+//! `kubectl domicile switchover`, `fence` and `unfence`: change the primary of a store (PostgreSQL
 //! cluster) by a switchover or a forced promotion, or fence one of its instances. Fencing here
 //! stops PostgreSQL on the instance and prevents its promotion.
 //!
@@ -36,7 +36,7 @@ use domicile_shared::lsn::parse_lsn;
 /// How long a command waits for the requested change.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The command line of `promote`.
+/// The command line of `switchover`.
 #[derive(Debug, clap::Args)]
 pub struct PromoteCommand {
     /// Name of the PrivacyDataStore.
@@ -63,7 +63,7 @@ impl PromoteCommand {
     }
 }
 
-/// Options of `promote`.
+/// Options of `switchover`.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "promote-options")]
 pub struct PromoteArgs {

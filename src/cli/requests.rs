@@ -57,19 +57,20 @@ pub struct RequestsCommand {
     /// ID of a request. Shows its outcome and evidence for each target.
     #[arg(requires = "account", group = "gateway-call")]
     request: Option<Uuid>,
-    /// ServiceAccount to authenticate to the gateway as. It must be bound to the role domicile-requests. With --record, it must be
+    /// ServiceAccount to authenticate to the gateway as. It must be bound to the role domicile-requests. With --audit-log, it must be
     /// bound to domicile-auditor instead.
     #[arg(long = "as-account", value_name = "NAME", requires = "gateway-call")]
     account: Option<String>,
     /// Save the workflow's audit log to this file, which must not exist. Check the file with `verify`.
     #[arg(
         long,
+        visible_alias = "record",
         value_name = "FILE",
         requires = "account",
         requires = "workflow",
         group = "gateway-call"
     )]
-    record: Option<PathBuf>,
+    audit_log: Option<PathBuf>,
     /// Save the export of an access request to this file, which must not exist. This counts as the response: it closes the request
     /// and deletes the export, so you must deliver the file yourself. To review an export, use the desk. The ServiceAccount must be bound to
     /// the role domicile-archives.
@@ -95,7 +96,7 @@ impl RequestsCommand {
             self.workflow.as_deref(),
             self.account.as_deref(),
             self.request,
-            &self.record,
+            &self.audit_log,
         ) {
             (Some(workflow), Some(account), Some(request), _) => {
                 let gateway = open_gateway(workflow, account).await?;

@@ -1,9 +1,9 @@
-//! `kubectl domicile rotate-authority`, alias `rotate-ca`: starts a rotation of the CA that signs
+//! `kubectl domicile rotate-ca`: starts a rotation of the CA that signs
 //! the TLS certificates of a store (PostgreSQL cluster).
 //!
 //! The command only sets an annotation, and fails if a rotation is already in progress. The
 //! operator performs the rotation. It waits for the instances, and gives clients a grace period
-//! (`--clients-have`) to load the new CA.
+//! (`--grace-period`) to load the new CA.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use domicile_operator::store::ca_rotation::shared_rotation_hint;
 /// How long to wait for the operator to start the rotation.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The command line of `rotate-authority`.
+/// The command line of `rotate-ca`.
 #[derive(Debug, clap::Args)]
 pub struct RotateCaCommand {
     /// Name of the PrivacyDataStore.
@@ -41,13 +41,18 @@ impl RotateCaCommand {
     }
 }
 
-/// Options of `rotate-authority`.
+/// Options of `rotate-ca`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RotateCaArgs {
     /// Time for clients to load the new CA bundle (ca.crt in the application's Secret) before servers switch to certificates signed by the
     /// new CA, for example 10m or 24h. Pods see an updated Secret within two minutes; allow longer for clients that keep their own copy.
-    #[arg(long, value_name = "DURATION", default_value = "10m")]
-    pub clients_have: String,
+    #[arg(
+        long,
+        visible_alias = "clients-have",
+        value_name = "DURATION",
+        default_value = "10m"
+    )]
+    pub grace_period: String,
 }
 
 /// Requests a CA rotation and waits until the operator has started it.
@@ -57,7 +62,7 @@ pub async fn run(
     name: &str,
     args: RotateCaArgs,
 ) -> anyhow::Result<String> {
-    parse_grace_period(&args.clients_have).map_err(|error| anyhow!("--clients-have: {error}"))?;
+    parse_grace_period(&args.grace_period).map_err(|error| anyhow!("--grace-period: {error}"))?;
     let store = get_store(&client, namespace, name).await?;
     if let Some((reason, message)) = certified_condition(&store)
         && reason == reasons::ROTATING
@@ -69,7 +74,7 @@ pub async fn run(
     }
     let api: Api<PrivacyDataStore> = Api::namespaced(client, namespace);
     set_annotation(&api, store, labels::ROTATE_AUTHORITY, |_| {
-        Some(args.clients_have.clone())
+        Some(args.grace_period.clone())
     })
     .await?;
     let has_started = |store: Option<&PrivacyDataStore>| {

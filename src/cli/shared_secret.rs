@@ -34,11 +34,12 @@ pub struct SharedSecretCommand {
     /// With --next-ca: time for clients to load the new CA bundle before servers switch to the new CA, for example 10m or 24h.
     #[arg(
         long,
+        visible_alias = "clients-have",
         value_name = "DURATION",
         default_value = "10m",
         requires = "next_ca"
     )]
-    clients_have: String,
+    grace_period: String,
     /// Remove the previous CA from the store's current Secret. Applying the output in every cluster completes the CA rotation.
     #[arg(long)]
     finish: bool,
@@ -58,8 +59,8 @@ impl SharedSecretCommand {
     async fn render_rotation(&self, client: Client, namespace: &str) -> anyhow::Result<String> {
         let (name, now) = (&self.store, Timestamp::now());
         ensure!(
-            parse_grace_period(&self.clients_have).is_ok(),
-            "--clients-have must be a duration between 0s and 720h, for example 10m"
+            parse_grace_period(&self.grace_period).is_ok(),
+            "--grace-period must be a duration between 0s and 720h, for example 10m"
         );
         let store = get_store(&client, namespace, name).await?;
         let reference = store.spec.shared_secret_ref.with_context(|| {
@@ -76,7 +77,7 @@ impl SharedSecretCommand {
             without_previous_ca(&shared, &get_secret(&names::ca_secret(name)).await?)?
         } else {
             let generated = certificates::generate_ca(name, namespace, now)?;
-            with_next_ca(&shared, generated, &self.clients_have)
+            with_next_ca(&shared, generated, &self.grace_period)
         };
         render_secret(&reference.name, content)
     }

@@ -2,7 +2,7 @@
 //! submission, because of a status such as "Rejected", strikethrough or a heading above them.
 //!
 //! Deleting a person's data cannot be undone, so the user decides whether such rows are submitted
-//! (`file`) or skipped (`leave-out`). The rows form groups, and the `rows` setting holds the
+//! (`submit`) or skipped (`skip`). The rows form groups, and the `rows` setting holds the
 //! decision for each group by its key:
 //!
 //! - `D:Rejected`: the rows with the status "Rejected" in column D
@@ -168,7 +168,11 @@ pub(crate) fn exclude_rows(
     {
         let text = "this sheet uses conditional formatting to strike rows through, and Domicile cannot tell which rows are affected. \
             Delete those rows and the formatting rule, or confirm that struck-through rows are submitted too";
-        ambiguities.push(Ambiguity::new(text, "rows", [format!("{STRUCK_KEY}=file")]));
+        ambiguities.push(Ambiguity::new(
+            text,
+            "rows",
+            [format!("{STRUCK_KEY}=submit")],
+        ));
     }
     ambiguities.extend(check_unmatched_keys(settings, &groups));
     excluded
@@ -233,7 +237,7 @@ fn group_ambiguity(text: String, key: &str) -> Ambiguity {
     Ambiguity::new(
         text,
         "rows",
-        ["leave-out", "file"].map(|action| format!("{key}={action}")),
+        ["skip", "submit"].map(|action| format!("{key}={action}")),
     )
 }
 
@@ -257,8 +261,8 @@ fn configured_action(settings: &ImportSettings, key: &str) -> Option<RowAction> 
     Some(*action)
 }
 
-/// Reports a `leave-out` decision whose key matches no group, if the corresponding wildcard is set
-/// to `file`. The key may be a typo, and the wildcard would then submit the rows that the user
+/// Reports a `skip` decision whose key matches no group, if the corresponding wildcard is set
+/// to `submit`. The key may be a typo, and the wildcard would then submit the rows that the user
 /// meant to skip.
 fn check_unmatched_keys(settings: &ImportSettings, groups: &[RowGroup]) -> Option<Ambiguity> {
     let (key, _) = settings.row_groups.iter().find(|(key, action)| {

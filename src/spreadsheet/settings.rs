@@ -84,10 +84,10 @@ pub enum SettingError {
     DigitCount,
     #[error("expected day-first or month-first")]
     DateOrder,
-    #[error("expected file or leave-out")]
+    #[error("expected submit or skip")]
     RowAction,
     #[error(
-        "expected GROUP=file or GROUP=leave-out, where GROUP is struck, below:ROW or COLUMN:STATUS, such as D:Rejected"
+        "expected GROUP=submit or GROUP=skip, where GROUP is struck, below:ROW or COLUMN:STATUS, such as D:Rejected"
     )]
     RowGroup,
     #[error("unknown setting \"{0}\"")]
@@ -226,16 +226,16 @@ pub fn parse_date_order(text: &str) -> Result<DateOrder, SettingError> {
         .ok_or(SettingError::DateOrder)
 }
 
-/// Parses `file` (submit the rows) or `leave-out` (skip them).
+/// Parses `submit` or `skip`, or their aliases.
 pub fn parse_row_action(text: &str) -> Result<RowAction, SettingError> {
     match text {
-        "file" => Ok(RowAction::Submit),
-        "leave-out" => Ok(RowAction::Skip),
+        "submit" | "file" => Ok(RowAction::Submit),
+        "skip" | "leave-out" => Ok(RowAction::Skip),
         _ => Err(SettingError::RowAction),
     }
 }
 
-/// Parses the key and action for a group of rows, such as `D:Rejected=leave-out`.
+/// Parses the key and action for a group of rows, such as `D:Rejected=skip`.
 pub fn parse_row_decision(text: &str) -> Result<(String, RowAction), SettingError> {
     let is_key = |key: &str| match key.split_once(':') {
         Some((scope, _)) => {
@@ -314,7 +314,7 @@ mod tests {
             ("column", "a=b=email"),
             ("dates", "month-first"),
             ("received", "2026-12-01"),
-            ("hidden-rows", "leave-out"),
+            ("hidden-rows", "skip"),
             ("header", "0"),
         ] {
             assert_eq!(settings.apply(setting, value), Ok(()), "{setting}");
@@ -340,7 +340,7 @@ mod tests {
             ("dates", "iso"),
             ("received", "soon"),
             ("header", "top"),
-            ("rows", "Rejected=leave-out"),
+            ("rows", "Rejected=skip"),
             ("rows", "struck=skip"),
             ("colour", "red"),
         ] {

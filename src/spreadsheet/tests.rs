@@ -373,7 +373,7 @@ fn hidden_rows_need_a_decision() {
     };
     assert_eq!(
         offered_choices(&parse_with(&hidden, &settings)),
-        ["hidden-rows file, hidden-rows leave-out"]
+        ["hidden-rows submit, hidden-rows skip"]
     );
     settings.hidden_rows = Some(RowAction::Skip);
     let spreadsheet = parse_with(&hidden, &settings);

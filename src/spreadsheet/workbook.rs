@@ -138,11 +138,7 @@ fn load_workbook_sheet(
         let message = format!(
             "the sheet has hidden rows ({hidden_count} in total), possibly because of a filter. Submit them, or leave them out?"
         );
-        vec![Ambiguity::new(
-            message,
-            "hidden-rows",
-            ["file", "leave-out"],
-        )]
+        vec![Ambiguity::new(message, "hidden-rows", ["submit", "skip"])]
     } else {
         Vec::new()
     };

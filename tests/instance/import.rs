@@ -590,7 +590,13 @@ async fn roles_from_the_provider_guides_can_import() {
     );
     let cloudnativepg = format!("{cloudnativepg}; SET ROLE app; {CUSTOMERS_SQL}");
     // On RDS, membership in `rds_replication` takes the place of the attribute.
-    let rds_guide = |index| code_block(include_str!("../../docs/stores/import-rds.md"), "sql", index);
+    let rds_guide = |index| {
+        code_block(
+            include_str!("../../docs/stores/import-rds.md"),
+            "sql",
+            index,
+        )
+    };
     let rds = format!(
         "CREATE ROLE rds_replication; CREATE ROLE master CREATEROLE CREATEDB; GRANT rds_replication, pg_signal_backend TO master WITH ADMIN OPTION; \
          REASSIGN OWNED BY app TO master; DROP ROLE app; \

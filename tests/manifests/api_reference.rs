@@ -2,6 +2,7 @@
 //!
 //! `make generate` sets `DOMICILE_GENERATE_INTO` to the checkout, which makes the test write the pages.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -92,8 +93,21 @@ fn constraints(schema: &Value) -> Vec<String> {
     constraints
 }
 
-/// Appends a table of an object's fields, then one for each object below it.
-fn write_object(page: &mut String, path: &str, schema: &Value) {
+/// The path under which each distinct table stands on a page.
+type Tables = BTreeMap<String, String>;
+
+/// Identifies the table of an object, together with the tables below it.
+fn table_key(path: &str, schema: &Value) -> String {
+    json!([
+        path.starts_with("spec"),
+        schema["properties"],
+        schema["required"]
+    ])
+    .to_string()
+}
+
+/// Appends a table of an object's fields, then one for each object below it that has no table yet.
+fn write_object(page: &mut String, tables: &mut Tables, path: &str, schema: &Value) {
     let fields = schema["properties"].as_object().expect("an object schema");
     // Sorted here, since the order of a JSON map depends on a Cargo feature.
     let mut fields: Vec<_> = fields.iter().collect();
@@ -111,8 +125,11 @@ fn write_object(page: &mut String, path: &str, schema: &Value) {
         let (inner_path, inner) = element_schema(&format!("{path}.{name}"), field);
         let mut kind = type_name(field);
         if inner["properties"].is_object() {
-            kind = format!("[{kind}](#{})", anchor(&inner_path));
-            nested.push((inner_path, inner));
+            let table = tables.entry(table_key(path, inner)).or_insert_with(|| {
+                nested.push((inner_path.clone(), inner));
+                inner_path
+            });
+            kind = format!("[{kind}](#{})", anchor(table));
         }
         if required.is_some_and(|names| names.contains(&json!(name))) {
             kind.push_str(", required");
@@ -126,7 +143,7 @@ fn write_object(page: &mut String, path: &str, schema: &Value) {
         let _ = writeln!(page, "| `{name}` | {kind} | {description} |");
     }
     for (path, schema) in nested {
-        write_object(page, &path, schema);
+        write_object(page, tables, &path, schema);
     }
 }
 
@@ -146,8 +163,9 @@ fn render_page(crd: &Value) -> (String, String) {
         as_text(&names["plural"]),
         as_text(&names["shortNames"][0]),
     );
+    let mut tables = Tables::new();
     for root in ["spec", "status"] {
-        write_object(&mut page, root, &schema["properties"][root]);
+        write_object(&mut page, &mut tables, root, &schema["properties"][root]);
     }
     (
         format!("{REFERENCE_DIR}/{}.md", as_text(&names["singular"])),
@@ -189,7 +207,7 @@ fn lists_field_with_type_default_and_limits() {
             "action": {"type": "string", "description": "Action.", "enum": ["Delete", "Keep"]}}}},
     }});
     let mut page = String::new();
-    write_object(&mut page, "spec", &schema);
+    write_object(&mut page, &mut Tables::new(), "spec", &schema);
     for line in [
         "| `port` | integer | A port \\| &lt;n>, as in `<host>`.<br>Default: `5432`. Maximum: 65535. |",
         "| `rules` | [list of object](#specrules), required | Rules. |",
@@ -198,4 +216,17 @@ fn lists_field_with_type_default_and_limits() {
     ] {
         assert!(page.lines().any(|found| found == line), "{line}\n{page}");
     }
+}
+
+#[test]
+fn fields_of_the_same_type_share_one_table() {
+    let field = |description: &str| json!({"type": "object", "description": description, "properties": {"name": {"type": "string"}}});
+    let schema = json!({"properties": {"ca": field("The CA."), "key": field("The key.")}});
+    let mut page = String::new();
+    write_object(&mut page, &mut Tables::new(), "spec", &schema);
+    assert!(
+        page.contains("| `key` | [object](#specca) | The key. |"),
+        "{page}"
+    );
+    assert_eq!(page.matches("| `name` |").count(), 1, "{page}");
 }

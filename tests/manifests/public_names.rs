@@ -162,6 +162,7 @@ fn add_commands(names: &mut Names) {
             r"(?m)^  (-\w)\b",
             r"(?m)^  (?:-\w,|   ) (--[a-z0-9-]+)",
             r"\[(env: \w+)",
+            r"\[alias(?:es)?: (--[a-z-]+)\]",
         ] {
             let options = captures(pattern, &help).into_iter();
             let options = options.filter(|option| option != "-h" && option != "--help");

@@ -61,7 +61,7 @@ spec:
       annotations:
         summary: An unauthorized replication client connected to a store in namespace {{ `{{ $labels.namespace }}` }}
         runbook: >-
-          Assume that a private key of the store was stolen. Rotate the CA with kubectl domicile rotate-ca STORE --clients-have 2m, then
+          Assume that a private key of the store was stolen. Rotate the CA with kubectl domicile rotate-ca STORE --grace-period 2m, then
           delete the store's pods one at a time.
     - alert: DomicileResidencyUnknown
       expr: >-

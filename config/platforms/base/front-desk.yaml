@@ -1,4 +1,4 @@
-# `kubectl domicile file` and `kubectl domicile desk` authenticate as this ServiceAccount by default.
+# `kubectl domicile import` and `kubectl domicile desk` authenticate as this ServiceAccount by default.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

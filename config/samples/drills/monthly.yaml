@@ -17,7 +17,7 @@ spec:
   # How long the drill waits for its preconditions to be met. After this time, the verdict is Skipped.
   startWithinMinutes: 180
   fault:
-    # Use HandOver instead to test a planned switchover, as before maintenance.
+    # Use Switchover instead to test a planned switchover, as before maintenance.
     type: PodKilled
   load:
     commitsPerSecond: 200

@@ -34,7 +34,7 @@ pub struct Resolution {
     #[schemars(schema_with = "where_schema")]
     pub columns: BTreeMap<String, String>,
 
-    /// Comparison modes for the columns in `where`, as in an erasure rule. Use `AnyCase` for email addresses. Must be unset for a Webhook
+    /// Comparison modes for the columns in `where`, as in an erasure rule. Use `CaseInsensitive` for email addresses. Must be unset for a Webhook
     /// target.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 4))]

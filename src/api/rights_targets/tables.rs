@@ -168,9 +168,9 @@ pub struct Comparison {
     pub column: String,
 
     /// How the column is compared with the identifier. `Exact` compares character by character. `Text` trims whitespace from the identifier
-    /// and treats equivalent Unicode forms (NFC and NFD) as equal. `AnyCase`, for email addresses, works like `Text` but also ignores
-    /// letter case and trims the column value. `Code`, for customer or card numbers, works like `AnyCase` but also ignores spaces and
-    /// hyphens within the value. `Telephone` compares only the digits of phone numbers.
+    /// and treats equivalent Unicode forms (NFC and NFD) as equal. `CaseInsensitive` (or `AnyCase`), for email addresses, works like `Text`
+    /// but also ignores letter case and trims the column value. `Code`, for customer or card numbers, works like `CaseInsensitive` but also
+    /// ignores spaces and hyphens within the value. `Telephone` compares only the digits of phone numbers.
     pub like: ComparisonMode,
 
     /// Country calling code to assume for phone numbers in national format. For example, with `"49"`, 0151 234 matches +49 151 234. Only
@@ -182,6 +182,7 @@ pub struct Comparison {
 
 /// How a column is compared with an identifier.
 #[derive(JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[schemars(transform = crate::schema::with_aliases(&["CaseInsensitive"]))]
 pub enum ComparisonMode {
     /// Compares character by character.
     Exact,
@@ -189,11 +190,22 @@ pub enum ComparisonMode {
     #[default]
     Text,
     /// Like `Text`, and also ignores letter case and whitespace around the column value. For email addresses and usernames.
+    #[serde(alias = "CaseInsensitive")]
     AnyCase,
     /// Like `AnyCase`, and also ignores inner spaces and hyphens. For customer, contract and card numbers.
     Code,
     /// Compares only the digits, with or without the country code. For phone numbers.
     Telephone,
+}
+
+/// Writes the name that the manual uses.
+impl std::fmt::Display for ComparisonMode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::AnyCase => f.write_str("CaseInsensitive"),
+            other => write!(f, "{other:?}"),
+        }
+    }
 }
 
 /// A PostgreSQL target. Rows are erased from all tables at once, and the erasure is complete when no query finds them on the primary or the

@@ -1,4 +1,4 @@
-//! Builds the JSON output of `kubectl domicile file`, which submits a privacy request for each row
+//! Builds the JSON output of `kubectl domicile import`, which submits a privacy request for each row
 //! of a spreadsheet. The output never includes sample values, because scripts tend to log their
 //! output.
 

@@ -1,4 +1,4 @@
-//! Renders the text output of `kubectl domicile file`, which submits a privacy request for each row
+//! Renders the text output of `kubectl domicile import`, which submits a privacy request for each row
 //! of a spreadsheet: a preview before the submission, and a summary after it.
 //!
 //! Only the preview's sample values contain identifiers of data subjects, such as email addresses.

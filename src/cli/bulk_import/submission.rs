@@ -1,4 +1,4 @@
-//! Submits the privacy requests that `kubectl domicile file` has read from a spreadsheet to a
+//! Submits the privacy requests that `kubectl domicile import` has read from a spreadsheet to a
 //! gateway (the HTTPS API for privacy requests), in batches and with retries.
 //!
 //! Each request has an idempotency key derived from its row, so an interrupted import can be run

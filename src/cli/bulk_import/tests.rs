@@ -82,14 +82,14 @@ fn preview_shows_sample_values_and_row_selection_flags() {
     let render = |options: &[&str]| preview::render("people.csv", &parse_csv(text, options), true);
     let undecided = render(&[]);
     for options in [
-        "--rows 'D:In progress=leave-out', --rows 'D:In progress=file'",
-        "--rows D:Rejected=leave-out, --rows D:Rejected=file",
+        "--rows 'D:In progress=skip', --rows 'D:In progress=submit'",
+        "--rows D:Rejected=skip, --rows D:Rejected=submit",
     ] {
         assert!(undecided.contains(options), "{undecided}");
     }
     let decided = render(&[
-        "--rows=D:In progress=file",
-        "--rows=D:Rejected=leave-out",
+        "--rows=D:In progress=submit",
+        "--rows=D:Rejected=skip",
         "--digits=customerId=5",
     ]);
     let samples = "as they will be submitted:\n    row 2: access, customerId \"00815\", received 2026-12-14\n";

@@ -106,7 +106,7 @@ pub(super) fn build_drill(store: &str, args: &DrillArgs) -> anyhow::Result<Failo
         "purpose": args.purpose,
         "fault": args.fault(),
         "load": { "commitsPerSecond": args.commits_per_second },
-        "expect": { "writesAgainSeconds": args.writes_again_seconds },
+        "expect": { "writesAgainSeconds": args.rto_seconds },
     });
     if let Some(workflow) = &args.workflow {
         spec["workflowRef"] = json!({ "name": workflow });
@@ -131,7 +131,7 @@ mod tests {
             fault,
             seconds: None,
             commits_per_second: 200,
-            writes_again_seconds: 5,
+            rto_seconds: 5,
             workflow: None,
             requests: 1000,
             name: None,
@@ -171,7 +171,7 @@ mod tests {
             ),
             "{output}"
         );
-        let output = describe_impact(&store(), &args(FaultArg::HandOver));
+        let output = describe_impact(&store(), &args(FaultArg::Switchover));
         assert!(
             output.contains("a switchover from the primary consumers-1 is requested."),
             "{output}"
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn builds_drill_from_flags() {
-        let drill = build_drill("consumers", &args(FaultArg::HandOver)).unwrap();
+        let drill = build_drill("consumers", &args(FaultArg::Switchover)).unwrap();
         assert_eq!(drill.metadata.generate_name.as_deref(), Some("consumers-"));
         assert_eq!(drill.metadata.name, None);
         let spec = &drill.spec;

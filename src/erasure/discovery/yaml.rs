@@ -164,7 +164,7 @@ count => format!("Up to {MAX_ROWS} rows each of {count} of the {} tables were re
             format_map(&resolution.yields),
         );
         lines.extend(resolution.columns.keys().map(|name| quote(name)).map(|column| format!(
-"{prefix}resolve: {{target: {target}, table: {table}, where: {{{column}: email}}, compare: [{{column: {column}, like: AnyCase}}], yields: {yields}}}")));
+"{prefix}resolve: {{target: {target}, table: {table}, where: {{{column}: email}}, compare: [{{column: {column}, like: CaseInsensitive}}], yields: {yields}}}")));
         lines
     }
 
@@ -243,7 +243,7 @@ fn format_rule(rule: &TableErasure) -> String {
     let comparisons = rule.compare.iter().map(|c| {
         format_fields(&[
             ("column", quote(&c.column)),
-            ("like", format!("{:?}", c.like)),
+            ("like", c.like.to_string()),
             (
                 "countryCode",
                 c.country_code.as_deref().map(quote).unwrap_or_default(),

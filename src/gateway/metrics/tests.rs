@@ -65,7 +65,10 @@ fn every_metric_is_documented() {
             .strip_prefix("# HELP ")
             .and_then(|l| l.split(' ').next())
         {
-            assert!(doc.contains(name), "{name} is missing in docs/reference/metrics.md");
+            assert!(
+                doc.contains(name),
+                "{name} is missing in docs/reference/metrics.md"
+            );
         }
     }
 }

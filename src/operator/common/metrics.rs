@@ -417,7 +417,10 @@ mod tests {
     fn every_metric_is_documented() {
         let doc = include_str!("../../../docs/reference/metrics.md");
         for name in metric_names() {
-            assert!(doc.contains(&name), "{name} is missing in docs/reference/metrics.md");
+            assert!(
+                doc.contains(&name),
+                "{name} is missing in docs/reference/metrics.md"
+            );
         }
     }
 

@@ -282,7 +282,7 @@ impl DrillRun {
         }
     }
 
-    /// Requests a switchover, as `kubectl domicile promote` does.
+    /// Requests a switchover, as `kubectl domicile switchover` does.
     async fn request_switchover(
         &self,
         store: &PrivacyDataStore,

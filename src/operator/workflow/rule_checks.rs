@@ -389,7 +389,7 @@ pub(super) fn check_address_comparisons(
                 compare
                     .iter()
                     .any(|comparison| comparison.column == *column),
-                "visitors type their address in any case: add compare: [{{column: {column}, like: AnyCase}}] to {place}"
+                "visitors type their address in any case: add compare: [{{column: {column}, like: CaseInsensitive}}] to {place}"
             );
         }
         Ok(())

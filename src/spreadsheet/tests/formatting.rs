@@ -7,7 +7,7 @@ use super::{offered_choices, parse_with, row_summaries};
 use crate::ParsedSpreadsheet;
 use crate::settings::{ImportSettings, RowAction};
 
-const STRUCK_CHOICES: &str = "rows struck=leave-out, rows struck=file";
+const STRUCK_CHOICES: &str = "rows struck=skip, rows struck=submit";
 
 /// Parses a list of customer numbers as deletion requests, with these values for the `rows`
 /// setting.
@@ -75,7 +75,7 @@ fn merged_cell_keeps_its_formatting_in_every_row() {
             merged: "A2:A3",
             ..customer_sheet(&[cell])
         };
-        customers(&parse_customer_list(&xlsx(&sheet), &["struck=leave-out"]))
+        customers(&parse_customer_list(&xlsx(&sheet), &["struck=skip"]))
     };
     assert_eq!(merged("#815#1"), ["00815", "same as 2"]);
     assert_eq!(merged("#815#5"), ["struck through"; 2]);
@@ -86,10 +86,8 @@ fn merged_cell_keeps_its_formatting_in_every_row() {
 fn finds_xlsx_parts_in_any_directory_and_with_backslashes() {
     let sheet = customer_sheet(&["#4721#3", "#4722#5"]);
     for (dir, separator) in [("xl/", "\\"), ("", "/"), ("book/", "/")] {
-        let spreadsheet = parse_customer_list(
-            &relocated_xlsx(&sheet, dir, separator),
-            &["struck=leave-out"],
-        );
+        let spreadsheet =
+            parse_customer_list(&relocated_xlsx(&sheet, dir, separator), &["struck=skip"]);
         assert_eq!(
             customers(&spreadsheet),
             ["C-004721", "struck through"],
@@ -109,7 +107,7 @@ fn struck_through_xlsx_rows_need_a_decision() {
         offered_choices(&parse_customer_list(&workbook, &[])),
         [STRUCK_CHOICES]
     );
-    let spreadsheet = parse_customer_list(&workbook, &["struck=leave-out"]);
+    let spreadsheet = parse_customer_list(&workbook, &["struck=skip"]);
     assert!(spreadsheet.ambiguities.is_empty());
     let struck = "struck through";
     assert_eq!(
@@ -117,7 +115,7 @@ fn struck_through_xlsx_rows_need_a_decision() {
         ["11", struck, "13", struck, struck]
     );
     assert_eq!(
-        customers(&parse_customer_list(&workbook, &["struck=file"])),
+        customers(&parse_customer_list(&workbook, &["struck=submit"])),
         ["11", "12", "13", "14", "15"]
     );
 
@@ -125,7 +123,7 @@ fn struck_through_xlsx_rows_need_a_decision() {
     let results = results_file(&spreadsheet);
     assert_eq!(
         offered_choices(&parse_customer_list(&results, &[])),
-        ["rows D:struck through=leave-out, rows D:struck through=file"]
+        ["rows D:struck through=skip, rows D:struck through=submit"]
     );
 }
 
@@ -139,20 +137,17 @@ fn results_keep_strikethrough_of_row_skipped_by_status() {
         .concat(),
         ..SheetXml::default()
     });
-    let question = ["rows E:struck through=leave-out, rows E:struck through=file"];
+    let question = ["rows E:struck through=skip, rows E:struck through=submit"];
     // Strikethrough needs no decision of its own here.
-    for decisions in [
-        &["B:*=leave-out", "struck=leave-out"][..],
-        &["B:*=leave-out"][..],
-    ] {
+    for decisions in [&["B:*=skip", "struck=skip"][..], &["B:*=skip"][..]] {
         let first = results_file(&parse_customer_list(&workbook, decisions));
         assert_eq!(
-            offered_choices(&parse_customer_list(&first, &["B:*=file"])),
+            offered_choices(&parse_customer_list(&first, &["B:*=submit"])),
             question
         );
-        let second = results_file(&parse_customer_list(&first, &["B:*=leave-out"]));
+        let second = results_file(&parse_customer_list(&first, &["B:*=skip"]));
         assert_eq!(
-            offered_choices(&parse_customer_list(&second, &["B:*=file"])),
+            offered_choices(&parse_customer_list(&second, &["B:*=submit"])),
             question
         );
     }
@@ -168,8 +163,8 @@ fn results_keep_strikethrough_of_hidden_row() {
     };
     let results = results_file(&parse_with(xlsx(&sheet), &settings));
     assert_eq!(
-        offered_choices(&parse_customer_list(&results, &["D:hidden=file"])),
-        ["rows D:hidden and struck through=leave-out, rows D:hidden and struck through=file"]
+        offered_choices(&parse_customer_list(&results, &["D:hidden=submit"])),
+        ["rows D:hidden and struck through=skip, rows D:hidden and struck through=submit"]
     );
 }
 
@@ -185,11 +180,11 @@ fn conditional_strikethrough_needs_confirmation() {
     assert!(parse_customer_list(&bold, &[]).ambiguities.is_empty());
     let struck = with_rule(r#"<conditionalFormatting><cfRule dxfId="1"/></conditionalFormatting>"#);
     assert_eq!(
-        offered_choices(&parse_customer_list(&struck, &["struck=leave-out"])),
-        ["rows struck=file"]
+        offered_choices(&parse_customer_list(&struck, &["struck=skip"])),
+        ["rows struck=submit"]
     );
     assert!(
-        parse_customer_list(&struck, &["struck=file"])
+        parse_customer_list(&struck, &["struck=submit"])
             .ambiguities
             .is_empty()
     );
@@ -221,7 +216,7 @@ fn ods_numbers_and_strikethrough_are_read() {
     );
     let struck = "struck through";
     assert_eq!(
-        customers(&parse_customer_list(&workbook, &["struck=leave-out"])),
+        customers(&parse_customer_list(&workbook, &["struck=skip"])),
         ["C&A-004721", "4891", struck, struck, struck]
     );
 }
@@ -313,7 +308,7 @@ fn xls_numbers_and_strikethrough_are_read() {
         [STRUCK_CHOICES]
     );
     assert_eq!(
-        customers(&parse_customer_list(&workbook, &["struck=leave-out"])),
+        customers(&parse_customer_list(&workbook, &["struck=skip"])),
         ["00004891", "№004721", "struck through"]
     );
 }

@@ -46,7 +46,7 @@ fn undecided_groups(table: &ParsedSpreadsheet) -> Vec<&str> {
         .iter()
         .flat_map(|ambiguity| &ambiguity.choices);
     choices
-        .filter_map(|choice| choice.value.strip_suffix("=file"))
+        .filter_map(|choice| choice.value.strip_suffix("=submit"))
         .collect()
 }
 
@@ -72,9 +72,9 @@ fn each_status_needs_a_decision() {
             "D:(empty)"
         ]
     );
-    let choices = [("rows", "D:(empty)=file"), ("rows", "D:*=leave-out")];
+    let choices = [("rows", "D:(empty)=submit"), ("rows", "D:*=skip")];
     assert_eq!(submitted_rows(&parse(TRACKER, &choices)), [6]);
-    let choices = [("rows", "D:*=file"), ("rows", "d:rejected=leave-out")];
+    let choices = [("rows", "D:*=submit"), ("rows", "d:rejected=skip")];
     assert_eq!(submitted_rows(&parse(TRACKER, &choices)), [2, 4, 5, 6]);
 }
 
@@ -82,7 +82,7 @@ fn each_status_needs_a_decision() {
 fn wildcard_does_not_submit_misspelled_status() {
     let table = parse(
         TRACKER,
-        &[("rows", "D:*=file"), ("rows", "D:Rejcted=leave-out")],
+        &[("rows", "D:*=submit"), ("rows", "D:Rejcted=skip")],
     );
     assert!(
         table.ambiguities[0]
@@ -116,11 +116,7 @@ c@b.example,Deletion,VA,I have withdrawn my consent
         undecided_groups(&parse(text, &[RECEIVED])),
         ["B:withdrawn", "C:legal hold"]
     );
-    let choices = [
-        RECEIVED,
-        ("rows", "B:*=leave-out"),
-        ("rows", "C:*=leave-out"),
-    ];
+    let choices = [RECEIVED, ("rows", "B:*=skip"), ("rows", "C:*=skip")];
     assert_eq!(submitted_rows(&parse(text, &choices)), [4]);
 }
 
@@ -136,7 +132,7 @@ fn row_with_status_values_is_not_mistaken_for_header() {
         DELETION,
         RECEIVED,
         ("column", "A=email"),
-        ("rows", "B:rejected=leave-out"),
+        ("rows", "B:rejected=skip"),
     ];
     assert_eq!(submitted_rows(&parse(headerless, &choices)), [1, 3]);
 }
@@ -160,7 +156,7 @@ fn stop_phrase_next_to_email_address_needs_a_decision() {
         undecided_groups(&parse(text, &[DELETION, RECEIVED])),
         ["A:withdrawn"]
     );
-    let choices = [DELETION, RECEIVED, ("rows", "A:withdrawn=leave-out")];
+    let choices = [DELETION, RECEIVED, ("rows", "A:withdrawn=skip")];
     assert_eq!(submitted_rows(&parse(text, &choices)), [2]);
 }
 
@@ -177,11 +173,11 @@ fn asterisk_status_is_not_a_wildcard() {
 fn rows_below_a_heading_need_a_decision() {
     let text = "Email,Received\ntt1@example.com,2026-12-14\n\nDO NOT DELETE - legal hold\ntt3@example.com,2026-12-14\n";
     assert_eq!(undecided_groups(&parse(text, &[DELETION])), ["below:4"]);
-    let table = parse(text, &[DELETION, ("rows", "below:4=leave-out")]);
+    let table = parse(text, &[DELETION, ("rows", "below:4=skip")]);
     assert_eq!(submitted_rows(&table), [2]);
     assert_eq!(table.summary().invalid_count(), 0);
     assert_eq!(
-        submitted_rows(&parse(text, &[DELETION, ("rows", "below:4=file")])),
+        submitted_rows(&parse(text, &[DELETION, ("rows", "below:4=submit")])),
         [2, 5]
     );
 }
@@ -198,7 +194,7 @@ fn rows_below_a_heading_of_several_cells_need_a_decision() {
             );
             let read = |choices: &[(&str, &str)]| try_parse(&text, identifier, choices).unwrap();
             assert_eq!(undecided_groups(&read(&[DELETION])), ["below:3"], "{text}");
-            let table = read(&[DELETION, ("rows", "below:3=leave-out")]);
+            let table = read(&[DELETION, ("rows", "below:3=skip")]);
             assert_eq!(submitted_rows(&table), [2]);
             // The row may also be an incomplete request.
             assert_eq!(table.summary().invalid_count(), 1);
@@ -212,8 +208,8 @@ fn incomplete_request_does_not_end_a_section() {
     let choices = [
         DELETION,
         RECEIVED,
-        ("rows", "below:3=leave-out"),
-        ("rows", "below:*=file"),
+        ("rows", "below:3=skip"),
+        ("rows", "below:*=submit"),
     ];
     assert_eq!(submitted_rows(&parse(text, &choices)), [2]);
 }
@@ -227,7 +223,7 @@ fn heading_is_not_mistaken_for_customer_number() {
         ["below:4", "below:7"]
     );
     assert_eq!(
-        submitted_rows(&read(&[DELETION, RECEIVED, ("rows", "below:*=file")])),
+        submitted_rows(&read(&[DELETION, RECEIVED, ("rows", "below:*=submit")])),
         [2, 3, 5, 8]
     );
     let names = try_parse(

@@ -261,7 +261,7 @@ fn reads_ods_with_repeated_and_hidden_rows() {
     let spreadsheet = parse(ods(&text.concat()));
     assert_eq!(
         offered_choices(&spreadsheet),
-        ["hidden-rows file, hidden-rows leave-out"]
+        ["hidden-rows submit, hidden-rows skip"]
     );
     assert_eq!(
         row_summaries(&spreadsheet)[1],

@@ -3,6 +3,7 @@
 //! `kube-cel` evaluates the CEL rules. Whether the API server accepts their estimated cost is left
 //! to `scripts/oldest-kubernetes-test`.
 
+mod aliases;
 mod authentication;
 mod clusters;
 mod declared;

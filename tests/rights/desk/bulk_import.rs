@@ -169,8 +169,8 @@ async fn imports_tracker_by_status_with_previewed_values() {
         assert!(questions.text.contains("name=\"say.received.1\""), "{}", questions.text);
         let answers = [
             ("say.column", "C=received"),
-            ("say.rows.2", "D:Open=file"),
-            ("say.rows.3", "D:Rejected=leave-out"),
+            ("say.rows.2", "D:Open=submit"),
+            ("say.rows.3", "D:Rejected=skip"),
             ("do", "look"),
         ];
         let preview = submit_multipart_form(&fixture, &questions, IMPORT_PATH, &answers).await;

@@ -83,7 +83,7 @@ spec:
                     because:
                       description: >-
                         Free-text justification for accepting the omission. It is recorded in the
-                        evidence of each privacy request. Required unless `reason` is `NobodyInIt`. Do not
+                        evidence of each privacy request. Required unless `reason` is `NoPersonalData`. Do not
                         include personal data.
                       maxLength: 500
                       minLength: 1
@@ -103,11 +103,14 @@ spec:
                       - message: "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: save it as UTF-8 (not \"ANSI\") and apply it again"
                         rule: "!self.contains('\\uFFFD')"
                     reason:
-                      description: "Reason for accepting the omission. `NobodyInIt`: the omitted table or other location holds no personal data of the data subjects who submit privacy requests. `ErasedOtherwise`: the data is erased by other means, such as a job or expiry. `KeptKnowingly`: the data is retained deliberately."
+                      description: "Reason for accepting the omission. `NoPersonalData` (or `NobodyInIt`): the omitted table or other location holds no personal data of the data subjects who submit privacy requests. `ErasedSeparately` (or `ErasedOtherwise`): the data is erased by other means, such as a job or expiry. `Retained` (or `KeptKnowingly`): the data is retained deliberately."
                       enum:
                       - NobodyInIt
                       - ErasedOtherwise
                       - KeptKnowingly
+                      - NoPersonalData
+                      - ErasedSeparately
+                      - Retained
                       type: string
                     target:
                       description: Name of the target that has the omission.
@@ -124,8 +127,8 @@ spec:
                   type: object
                   x-kubernetes-validations:
                   - fieldPath: .because
-                    message: "the field 'because' is required unless reason is NobodyInIt: explain why the personal data may be kept or how it is erased. The text is recorded in the evidence of each request"
-                    rule: self.reason == 'NobodyInIt' || has(self.because)
+                    message: "the field 'because' is required unless reason is NoPersonalData: explain why the personal data may be kept or how it is erased. The text is recorded in the evidence of each request"
+                    rule: self.reason in ['NoPersonalData', 'NobodyInIt'] || has(self.because)
                 maxItems: 256
                 type: array
                 x-kubernetes-list-map-keys:
@@ -1383,8 +1386,8 @@ spec:
                 description: >-
                   Privacy laws under which the workflow handles privacy requests, such as
                   `eu-gdpr` or `us-ca-ccpa`. If several laws apply to a request, Domicile uses the
-                  earliest deadline and the broadest erasure scope. See docs/reference/privacy-laws.md for the
-                  deadlines of each law.
+                  earliest deadline and the broadest erasure scope. See docs/reference/privacy-laws.md for
+                  the deadlines of each law.
                 items:
                   description: A privacy law whose deadlines and obligations are built into Domicile.
                   enum:
@@ -1455,7 +1458,7 @@ spec:
                   compare:
                     description: >-
                       Comparison modes for the columns in `where`, as in an erasure rule. Use
-                      `AnyCase` for email addresses. Must be unset for a Webhook target.
+                      `CaseInsensitive` for email addresses. Must be unset for a Webhook target.
                     items:
                       description: Comparison mode for one column in `where`.
                       properties:
@@ -1478,16 +1481,18 @@ spec:
                           description: >-
                             How the column is compared with the identifier. `Exact` compares character by
                             character. `Text` trims whitespace from the identifier and treats equivalent
-                            Unicode forms (NFC and NFD) as equal. `AnyCase`, for email addresses, works like
-                            `Text` but also ignores letter case and trims the column value. `Code`, for customer
-                            or card numbers, works like `AnyCase` but also ignores spaces and hyphens within
-                            the value. `Telephone` compares only the digits of phone numbers.
+                            Unicode forms (NFC and NFD) as equal. `CaseInsensitive` (or `AnyCase`), for email
+                            addresses, works like `Text` but also ignores letter case and trims the column value.
+                            `Code`, for customer or card numbers, works like `CaseInsensitive` but also
+                            ignores spaces and hyphens within the value. `Telephone` compares only the digits of
+                            phone numbers.
                           enum:
                           - Exact
                           - Text
                           - AnyCase
                           - Code
                           - Telephone
+                          - CaseInsensitive
                           type: string
                       required:
                       - column
@@ -2917,16 +2922,18 @@ spec:
                                       description: >-
                                         How the column is compared with the identifier. `Exact` compares character by
                                         character. `Text` trims whitespace from the identifier and treats equivalent
-                                        Unicode forms (NFC and NFD) as equal. `AnyCase`, for email addresses, works like
-                                        `Text` but also ignores letter case and trims the column value. `Code`, for customer
-                                        or card numbers, works like `AnyCase` but also ignores spaces and hyphens within
-                                        the value. `Telephone` compares only the digits of phone numbers.
+                                        Unicode forms (NFC and NFD) as equal. `CaseInsensitive` (or `AnyCase`), for email
+                                        addresses, works like `Text` but also ignores letter case and trims the column value.
+                                        `Code`, for customer or card numbers, works like `CaseInsensitive` but also
+                                        ignores spaces and hyphens within the value. `Telephone` compares only the digits of
+                                        phone numbers.
                                       enum:
                                       - Exact
                                       - Text
                                       - AnyCase
                                       - Code
                                       - Telephone
+                                      - CaseInsensitive
                                       type: string
                                   required:
                                   - column
@@ -3093,16 +3100,18 @@ spec:
                                       description: >-
                                         How the column is compared with the identifier. `Exact` compares character by
                                         character. `Text` trims whitespace from the identifier and treats equivalent
-                                        Unicode forms (NFC and NFD) as equal. `AnyCase`, for email addresses, works like
-                                        `Text` but also ignores letter case and trims the column value. `Code`, for customer
-                                        or card numbers, works like `AnyCase` but also ignores spaces and hyphens within
-                                        the value. `Telephone` compares only the digits of phone numbers.
+                                        Unicode forms (NFC and NFD) as equal. `CaseInsensitive` (or `AnyCase`), for email
+                                        addresses, works like `Text` but also ignores letter case and trims the column value.
+                                        `Code`, for customer or card numbers, works like `CaseInsensitive` but also
+                                        ignores spaces and hyphens within the value. `Telephone` compares only the digits of
+                                        phone numbers.
                                       enum:
                                       - Exact
                                       - Text
                                       - AnyCase
                                       - Code
                                       - Telephone
+                                      - CaseInsensitive
                                       type: string
                                   required:
                                   - column
@@ -3211,16 +3220,18 @@ spec:
                                       description: >-
                                         How the column is compared with the identifier. `Exact` compares character by
                                         character. `Text` trims whitespace from the identifier and treats equivalent
-                                        Unicode forms (NFC and NFD) as equal. `AnyCase`, for email addresses, works like
-                                        `Text` but also ignores letter case and trims the column value. `Code`, for customer
-                                        or card numbers, works like `AnyCase` but also ignores spaces and hyphens within
-                                        the value. `Telephone` compares only the digits of phone numbers.
+                                        Unicode forms (NFC and NFD) as equal. `CaseInsensitive` (or `AnyCase`), for email
+                                        addresses, works like `Text` but also ignores letter case and trims the column value.
+                                        `Code`, for customer or card numbers, works like `CaseInsensitive` but also
+                                        ignores spaces and hyphens within the value. `Telephone` compares only the digits of
+                                        phone numbers.
                                       enum:
                                       - Exact
                                       - Text
                                       - AnyCase
                                       - Code
                                       - Telephone
+                                      - CaseInsensitive
                                       type: string
                                   required:
                                   - column
@@ -4037,16 +4048,18 @@ spec:
                                       description: >-
                                         How the column is compared with the identifier. `Exact` compares character by
                                         character. `Text` trims whitespace from the identifier and treats equivalent
-                                        Unicode forms (NFC and NFD) as equal. `AnyCase`, for email addresses, works like
-                                        `Text` but also ignores letter case and trims the column value. `Code`, for customer
-                                        or card numbers, works like `AnyCase` but also ignores spaces and hyphens within
-                                        the value. `Telephone` compares only the digits of phone numbers.
+                                        Unicode forms (NFC and NFD) as equal. `CaseInsensitive` (or `AnyCase`), for email
+                                        addresses, works like `Text` but also ignores letter case and trims the column value.
+                                        `Code`, for customer or card numbers, works like `CaseInsensitive` but also
+                                        ignores spaces and hyphens within the value. `Telephone` compares only the digits of
+                                        phone numbers.
                                       enum:
                                       - Exact
                                       - Text
                                       - AnyCase
                                       - Code
                                       - Telephone
+                                      - CaseInsensitive
                                       type: string
                                   required:
                                   - column
@@ -4213,16 +4226,18 @@ spec:
                                       description: >-
                                         How the column is compared with the identifier. `Exact` compares character by
                                         character. `Text` trims whitespace from the identifier and treats equivalent
-                                        Unicode forms (NFC and NFD) as equal. `AnyCase`, for email addresses, works like
-                                        `Text` but also ignores letter case and trims the column value. `Code`, for customer
-                                        or card numbers, works like `AnyCase` but also ignores spaces and hyphens within
-                                        the value. `Telephone` compares only the digits of phone numbers.
+                                        Unicode forms (NFC and NFD) as equal. `CaseInsensitive` (or `AnyCase`), for email
+                                        addresses, works like `Text` but also ignores letter case and trims the column value.
+                                        `Code`, for customer or card numbers, works like `CaseInsensitive` but also
+                                        ignores spaces and hyphens within the value. `Telephone` compares only the digits of
+                                        phone numbers.
                                       enum:
                                       - Exact
                                       - Text
                                       - AnyCase
                                       - Code
                                       - Telephone
+                                      - CaseInsensitive
                                       type: string
                                   required:
                                   - column
@@ -4331,16 +4346,18 @@ spec:
                                       description: >-
                                         How the column is compared with the identifier. `Exact` compares character by
                                         character. `Text` trims whitespace from the identifier and treats equivalent
-                                        Unicode forms (NFC and NFD) as equal. `AnyCase`, for email addresses, works like
-                                        `Text` but also ignores letter case and trims the column value. `Code`, for customer
-                                        or card numbers, works like `AnyCase` but also ignores spaces and hyphens within
-                                        the value. `Telephone` compares only the digits of phone numbers.
+                                        Unicode forms (NFC and NFD) as equal. `CaseInsensitive` (or `AnyCase`), for email
+                                        addresses, works like `Text` but also ignores letter case and trims the column value.
+                                        `Code`, for customer or card numbers, works like `CaseInsensitive` but also
+                                        ignores spaces and hyphens within the value. `Telephone` compares only the digits of
+                                        phone numbers.
                                       enum:
                                       - Exact
                                       - Text
                                       - AnyCase
                                       - Code
                                       - Telephone
+                                      - CaseInsensitive
                                       type: string
                                   required:
                                   - column

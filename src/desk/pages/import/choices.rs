@@ -9,7 +9,9 @@
 //! - `say.SETTING.N`: the answer to a question on this page
 
 use domicile_spreadsheet::exclusions::describe_row_group;
-use domicile_spreadsheet::settings::{ImportSettings, SettingError, parse_purpose_setting};
+use domicile_spreadsheet::settings::{
+    ImportSettings, RowAction, SettingError, parse_purpose_setting, parse_row_action,
+};
 use domicile_spreadsheet::{ParsedSpreadsheet, grid::column_letters};
 use sha2::{Digest as _, Sha256};
 
@@ -96,8 +98,7 @@ impl ImportChoices {
     }
 }
 
-/// Describes a choice for display. `sheet` is `None` if the file cannot be parsed yet. For the
-/// settings `rows` and `hidden-rows`, the value `file` means "submit these rows".
+/// Describes a choice for display. `sheet` is `None` if the file cannot be parsed yet.
 pub(super) fn describe_choice(
     setting: &str,
     value: &str,
@@ -105,12 +106,13 @@ pub(super) fn describe_choice(
     labels: &IdentifierLabels,
 ) -> String {
     let (key, selection) = value.rsplit_once('=').unwrap_or(("", value));
+    let submits = matches!(parse_row_action(selection), Ok(RowAction::Submit));
     match (setting, value) {
         ("dates", "day-first") => "Day first, as in 31/12/2026".to_owned(),
         ("dates", _) => "Month first, as in 12/31/2026".to_owned(),
-        ("hidden-rows", "file") => "Include hidden rows".to_owned(),
+        ("hidden-rows", _) if submits => "Include hidden rows".to_owned(),
         ("hidden-rows", _) => "Skip hidden rows".to_owned(),
-        ("rows", _) if selection == "file" => format!("Submit {}", describe_row_group(key)),
+        ("rows", _) if submits => format!("Submit {}", describe_row_group(key)),
         ("rows", _) => format!("Skip {}", describe_row_group(key)),
         ("header", "0") => "No header row: the first row is a request".to_owned(),
         ("header", row) => format!("The column names are in row {row}"),

@@ -287,7 +287,7 @@ fn prepare_row(
     if desk.requires_two_person_approval(request.kind, &request.laws) {
         body["needsApproval"] = true.into();
     }
-    // Use the same idempotency key as `kubectl domicile file`, so that imports through the desk and
+    // Use the same idempotency key as `kubectl domicile import`, so that imports through the desk and
     // the CLI deduplicate against each other.
     let client = format!("user/system:serviceaccount:{}:{FRONT_DESK}", desk.namespace);
     let key = scoped_idempotency_key(&client, &request.idempotency_key());

@@ -94,3 +94,5 @@ The rule replaces one that also rejected hyphens, or statement logging despite a
 - "privacydatastores: v1alpha1.spec.roles[]: rule is new or changed: self.name != 'postgres' && !self.name.matches('^(pg_|domicile|rights-|drill-)')"
 "spec.portal did not exist, so every earlier object passes":
 - "rightsworkflows: v1alpha1.spec: rule is new or changed: !has(self.portal) || has(self.mail)"
+The rule also accepts the alias NoPersonalData, and everything that it accepted before:
+- "rightsworkflows: v1alpha1.spec.acceptedOmissions[]: rule is new or changed: self.reason in ['NoPersonalData', 'NobodyInIt'] || has(self.because)"
