@@ -56,7 +56,7 @@ workloadIdentity:
 
 desk:
   # Issuer URLs of the identity providers that desks may use for single sign-on. If empty, a workflow's editor can choose any, and can
-  # therefore sign in as any user (see docs/operations/security.md).
+  # therefore sign in as any user (see docs/operations/threat-model.md).
   allowedIssuers: []
 
 crds:
@@ -86,7 +86,7 @@ residency:
   # least one store. `100` removes the limit.
   mostStopped: 10
   # Label each node with its verified Region, and use that label to schedule pods. Disable this on platforms that reject the label or a node
-  # affinity that names it, such as GKE Autopilot. Node labels alone must then identify each Region (see docs/residency/policies.md).
+  # affinity that names it, such as GKE Autopilot. Node labels alone must then identify each Region (see docs/residency/nodes.md).
   labelNodes: true
 
 # Name of this Kubernetes cluster, as multi-cluster stores list it in `spec.clusters` (see docs/multi-cluster/setup.md). Leave it empty if you
@@ -110,7 +110,7 @@ serviceAccount:
 rbac:
   # Create the operator's RBAC roles and role bindings.
   create: true
-  # Create ClusterRoles for users (see docs/operations/security.md). `domicile-view`, `domicile-edit` and `domicile-drills` are aggregated into the
+  # Create ClusterRoles for users (see docs/reference/rbac.md). `domicile-view`, `domicile-edit` and `domicile-drills` are aggregated into the
   # built-in `view`, `edit` and `admin` roles. You bind the others yourself: `domicile-requests`, `domicile-archives`, `domicile-lookups`,
   # `domicile-portal`, `domicile-desk`, `domicile-desk-lead`, `domicile-auditor`, `domicile-status` and `domicile-policies-view`.
   userRoles: true
@@ -176,8 +176,8 @@ networkPolicy:
   # of the `kubernetes` Service. If empty, all egress is allowed, because the chart cannot know the address of your API server.
   # Also allow any proxy and token endpoints that you use.
   egress: []
-  # For each store and workflow, create NetworkPolicies that allow the traffic that it needs. Enable this for namespaces with a default-deny
-  # policy. In a namespace without one, their only effect is to block all other traffic (see docs/install/installation.md).
+  # Also create NetworkPolicies for stores and drills, and allow all egress in all of the operator's policies. Enable this for namespaces
+  # with a default-deny policy. Workflows have ingress policies either way (see docs/install/restricted-environments.md).
   workloads: false
 
 # PriorityClass of the operator pods. If empty, the cluster default applies. `system-cluster-critical` is recommended.
@@ -207,7 +207,7 @@ podLabels: {}
 
 # Omit user and group IDs from the pods of the operator, stores and workflows. Enable this on platforms that assign the IDs, such as
 # OpenShift with `restricted-v2`. Set it before you create the first store, because the files on a volume belong to the user that created
-# them (see docs/install/installation.md).
+# them (see docs/install/restricted-environments.md).
 assignedUsers: false
 
 # Security context of the operator pods. The defaults meet the `restricted` Pod Security Standard.

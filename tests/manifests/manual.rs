@@ -1,4 +1,4 @@
-//! Checks the manual: links resolve, every page is in both indexes, the crate dependencies match
+//! Checks the manual: links resolve, every page is in the index, the crate dependencies match
 //! the architecture page, and every condition and event reason is documented.
 
 use std::collections::BTreeSet;
@@ -100,6 +100,10 @@ fn relative_links(page: &Path) -> Vec<(PathBuf, Option<String>)> {
         .collect()
 }
 
+fn resolves(file: &Path, heading: Option<&String>) -> bool {
+    repo_root().join(file).exists() && heading.is_none_or(|h| heading_anchors(file).contains(h))
+}
+
 #[test]
 fn all_links_resolve() {
     let mut checked = 0;
@@ -107,11 +111,7 @@ fn all_links_resolve() {
     for page in all_pages() {
         for (file, heading) in relative_links(&page) {
             checked += 1;
-            let resolves = repo_root().join(&file).exists()
-                && heading
-                    .as_ref()
-                    .is_none_or(|h| heading_anchors(&file).contains(h));
-            if !resolves {
+            if !resolves(&file, heading.as_ref()) {
                 broken.push(format!(
                     "{}: {} {heading:?}",
                     page.display(),
@@ -125,18 +125,37 @@ fn all_links_resolve() {
 }
 
 #[test]
-fn readme_and_index_link_to_every_page() {
-    for index in ["README.md", "docs/README.md"].map(Path::new) {
-        let linked: BTreeSet<PathBuf> = relative_links(index).into_iter().map(|l| l.0).collect();
-        for page in markdown_files_in("docs") {
-            assert!(
-                page == index || page.ends_with("SUMMARY.md") || linked.contains(&page),
-                "{} does not link to {}",
-                index.display(),
-                page.display()
-            );
+fn index_links_to_every_page_and_readme_to_every_section() {
+    let index = Path::new("docs/README.md");
+    let linked: BTreeSet<PathBuf> = relative_links(index).into_iter().map(|l| l.0).collect();
+    // The pages outside the folders are the indexes and a forwarding page.
+    for page in markdown_files_in("docs") {
+        let is_listed = page.parent() == index.parent() || linked.contains(&page);
+        assert!(is_listed, "the index does not link to {}", page.display());
+    }
+    let links = relative_links(Path::new("README.md")).into_iter();
+    let mut sections = BTreeSet::from_iter(links.filter(|l| l.0 == index).filter_map(|l| l.1));
+    sections.insert("domicile-manual".to_owned());
+    assert_eq!(sections, heading_anchors(index));
+}
+
+/// Error messages, alerts and comments name pages by their path from the repository root.
+#[test]
+fn paths_in_sources_and_manifests_resolve() {
+    let pattern = Regex::new(r"\b(docs/[a-z/-]+\.md)(?:#([\w-]+))?").expect("a pattern");
+    let mut paths = BTreeSet::new();
+    let mut pending = Vec::from(["src", "charts", "config", "scripts"].map(|dir| repo_root().join(dir)));
+    while let Some(path) = pending.pop() {
+        if let Ok(entries) = path.read_dir() {
+            pending.extend(entries.map(|entry| entry.expect("an entry").path()));
+        } else if let Ok(text) = std::fs::read_to_string(&path) {
+            let found = pattern.captures_iter(&text);
+            paths.extend(found.map(|c| (PathBuf::from(&c[1]), c.get(2).map(|a| a.as_str().to_owned()))));
         }
     }
+    assert!(paths.len() > 80, "only {} paths", paths.len());
+    paths.retain(|(file, heading)| !resolves(file, heading.as_ref()));
+    assert!(paths.is_empty(), "{paths:?}");
 }
 
 /// Returns the code spans in a page's tables, excluding the last column.

@@ -20,7 +20,7 @@ spec:
   backup:
     locationRef:
       name: backups
-    # Without a recovery key, the backups are unreadable after the loss of the cluster. See "Key escrow" in docs/backups/backups.md.
+    # Without a recovery key, the backups are unreadable after the loss of the cluster. See docs/operations/keys.md.
     # recoveryRecipient: age1pq1…
     drill:
       schedule: "0 5 * * 0"

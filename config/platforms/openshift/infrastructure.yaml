@@ -9,7 +9,7 @@ parameters:
 volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
 ---
-# Nodes in Local Zones have the same region label, but can be in another country. If you use any, see docs/residency/policies.md.
+# Nodes in Local Zones have the same region label, but can be in another country. If you use any, see docs/residency/nodes.md.
 apiVersion: domicile.dev/v1alpha1
 kind: Region
 metadata:

@@ -19,6 +19,7 @@ const FILE_FORMATS: [&str; 1] = ["kustomize.config.k8s.io"];
 async fn accepts_every_manifest_in_the_manual() -> Result<()> {
     let fixture = ApiFixture::without_crds().await?;
     install_schemaless_crds(&fixture, &PLATFORM_KINDS).await?;
+    install_schemaless_crds(&fixture, &[("monitoring.coreos.com", "PodMonitor")]).await?;
     fixture.install_crds().await?;
     let mut pages = vec![repo_root().join("README.md")];
     add_pages(&repo_root().join("docs"), &mut pages)?;
