@@ -37,7 +37,7 @@ pub static BR_LGPD: RegimeRules = RegimeRules {
     counting_rule: "Código Civil Art. 132: the first day is excluded, the last included",
     caveats: Some(
         "The law sets the 15-day period only for the full response to an access request. For deletion, correction and objection, the law \
-         leaves the period to regulation (Lei 13.709/2018 Art. 18 § 5). Domicile's authors found no such regulation, so Domicile applies \
+         leaves the period to regulation (Lei 13.709/2018 Art. 18 § 5). The language model found no such regulation, so Domicile applies \
          15 days to all request types. Domicile does not track the duty to give a simplified confirmation \"immediately\". The provision \
          on submitting requests (Art. 18 § 3) does not mention identity verification, only that the data subject or their representative \
          makes the request. This entry is based on translations and secondary sources. The authors did not check the text of the Código \
@@ -98,7 +98,7 @@ pub static CA_PIPEDA: RegimeRules = RegimeRules {
     caveats: Some(
         "The 30-day period applies expressly to access and amendment. Deletion is a form of amendment (PIPEDA Schedule 1, clause 4.9.5), \
          not a separate right. An opt-out corresponds to withdrawal of consent (clause 4.3.8), for which the Act sets no period. Domicile \
-         applies 30 days to all request types. Provinces may have their own laws. Domicile's authors did not check the text of Schedule \
+         applies 30 days to all request types. Provinces may have their own laws. The language model did not check the text of Schedule \
          1.",
     ),
 };
@@ -124,7 +124,7 @@ pub static CA_QC: RegimeRules = RegimeRules {
     counting_rule: "CQLR P-39.1 s. 32: the period runs after receipt",
     caveats: Some(
         "The right to deletion applies where retention of the data is not authorized by law. An opt-out corresponds to withdrawal of \
-         consent. The Act sets no period for opt-outs, so Domicile applies 30 days. Domicile's authors read only summaries of sections 30 \
+         consent. The Act sets no period for opt-outs, so Domicile applies 30 days. The language model read only summaries of sections 30 \
          and 32 of the Act.",
     ),
 };
@@ -156,11 +156,11 @@ pub static CL_LEY21719: RegimeRules = RegimeRules {
     counting_rule: "Ley 19.628 Art. 11: calendar days following the day of receipt",
     caveats: Some(
         "Ley 21.719 was due to take effect on 1 December 2026. According to secondary sources, Congress postponed it to 15 October 2027 \
-         (Boletín 18.623-07). Domicile's authors could not confirm that the postponement was published in the Diario Oficial. Domicile \
+         (Boletín 18.623-07). The language model could not confirm that the postponement was published in the Diario Oficial. Domicile \
          assumes that it was, which gives the earlier deadline: under the unamended law, a data subject who has no response after two \
          business days can go to court. Domicile also assumes that this period starts on the day after receipt, includes Saturdays, \
          covers every request type and cannot be extended. Under the amended law, a request to block data temporarily must be answered \
-         within two business days; Domicile does not track that deadline. Domicile's authors read the cited provisions only as quoted \
+         within two business days; Domicile does not track that deadline. The language model read the cited provisions only as quoted \
          in secondary sources.",
     ),
 };
@@ -201,7 +201,7 @@ pub static CO_LEY1581: RegimeRules = RegimeRules {
     counting_rule: "Ley 1581 de 2012 Art. 14, 15: from the date of receipt for access, otherwise from the following day",
     caveats: Some(
         "It is unsettled whether \"from the date of receipt\" (Ley 1581 Art. 14) includes that day. Domicile includes it, which makes the \
-         deadline one day earlier. Domicile's authors read the cited provisions only as quoted in secondary sources, and did not check \
+         deadline one day earlier. The language model read the cited provisions only as quoted in secondary sources, and did not check \
          the text of Decreto 1377.",
     ),
 };

@@ -36,7 +36,7 @@ pub static KR_PIPA: RegimeRules = RegimeRules {
     zones: single_zone("Asia/Seoul"),
     counting_rule: "Civil Act Art. 157: the first day is not counted",
     caveats: Some(
-        "Domicile's authors read the cited provisions in English translation. They did not check the Civil Act, or Art. 46 of the \
+        "The language model read the cited provisions in English translation. It did not check the Civil Act, or Art. 46 of the \
          Enforcement Decree. An opt-out corresponds to suspension of processing under PIPA Art. 37. Access may be postponed for cause \
          (PIPA Art. 35(3)). The Act sets no limit for a postponement, so Domicile does not treat it as an extension.",
     ),
@@ -69,7 +69,7 @@ pub static NZ_PRIVACY: RegimeRules = RegimeRules {
     counting_rule: "Privacy Act 2020 s. 63: working days after receipt",
     caveats: Some(
         "The Act grants no general right to deletion; deletion is a form of correction. The Act allows an extension for a reasonable \
-         period (sections 48 and 65) but sets no limit, so Domicile offers no extension. Domicile's authors checked the text of sections \
+         period (sections 48 and 65) but sets no limit, so Domicile offers no extension. The language model checked the text of sections \
          63 and 65, but not of the other cited sections.",
     ),
 };
@@ -93,7 +93,7 @@ pub static SA_PDPL: RegimeRules = RegimeRules {
     zones: single_zone("Asia/Riyadh"),
     counting_rule: "PDPL Implementing Regulation Art. 3(1)(a)",
     caveats: Some(
-        "Domicile's authors read the cited provisions in translation. An opt-out corresponds to withdrawal of consent.",
+        "The language model read the cited provisions in translation. An opt-out corresponds to withdrawal of consent.",
     ),
 };
 
@@ -117,8 +117,8 @@ pub static TH_PDPA: RegimeRules = RegimeRules {
     counting_rule: "PDPA B.E. 2562 s. 30: from the date of receipt",
     caveats: Some(
         "The 30-day period applies expressly to access. A notification of the Personal Data Protection Committee reportedly allows 90 \
-         days for deletion. Domicile's authors did not check that notification, so Domicile applies 30 days to all request types. The Act \
-         does not address identity verification. Domicile's authors read the cited provisions in translation.",
+         days for deletion. The language model did not check that notification, so Domicile applies 30 days to all request types. The Act \
+         does not address identity verification. The language model read the cited provisions in translation.",
     ),
 };
 
@@ -147,7 +147,7 @@ pub static TW_PDPA: RegimeRules = RegimeRules {
     zones: single_zone("Asia/Taipei"),
     counting_rule: "PDPA Art. 13",
     caveats: Some(
-        "The Act does not address identity verification. An opt-out corresponds to a request to cease using the data. Domicile's authors \
+        "The Act does not address identity verification. An opt-out corresponds to a request to cease using the data. The language model \
          read the cited provisions in translation.",
     ),
 };

@@ -62,7 +62,7 @@ pub static US_CA_CCPA: RegimeRules = RegimeRules {
          the first day of a period. It is unsettled whether the day of receipt counts. Domicile counts it, which makes the deadline one \
          day earlier. The CCPA regulations do not define business days. Domicile excludes a holiday only if it is both a federal and a \
          California holiday. It also excludes Saturdays, although Civ. Code 7 and 9, read on their own, would count Saturdays as \
-         business days. Domicile's authors did not check the original text of three sources: 11 CCR 7022 as in force since 2026; the \
+         business days. The language model did not check the original text of three sources: 11 CCR 7022 as in force since 2026; the \
          subsections of 11 CCR 7026 and 7027; and Civ. Code 10. Since 1 January 2027, Senate Bill 923 has extended deletion to data \
          from any source, so your erasure rules must also cover purchased data. The amendment's content and date are based on secondary \
          sources, and the section that it amends is assumed.",
@@ -97,6 +97,6 @@ pub static US_CA_DELETE_ACT: RegimeRules = RegimeRules {
          amendment, Assembly Bill 883 (Stats. 2026, ch. 507), is based on an announcement by the California Privacy Protection Agency. \
          Domicile treats the download from the Delete Request and Opt-out Platform (DROP) as the receipt of a request. Domicile does not \
          track the recurring duty to download the DROP list and repeat deletions, because that duty is not tied to an individual request. \
-         Domicile's authors did not check the original text of 11 CCR 7613-7614.",
+         The language model did not check the original text of 11 CCR 7613-7614.",
     ),
 };

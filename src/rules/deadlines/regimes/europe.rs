@@ -80,7 +80,7 @@ pub static UK_GDPR: RegimeRules = RegimeRules {
     caveats: Some(
         "The Information Commissioner's Office (ICO) counts to the same date of the following month (3 September to 3 October). Since 5 \
          February 2026, UK GDPR Art. 12A has defined the period as \"beginning with\" receipt, which can be read as including the day \
-         of receipt. Domicile includes that day, which makes the deadline one day earlier. Domicile's authors did not check the text of \
+         of receipt. Domicile includes that day, which makes the deadline one day earlier. The language model did not check the text of \
          Art. 12A itself, only the similar wording in section 54 of the Data Protection Act 2018. By law, the period is suspended while \
          the controller waits for proof of identity, a fee or clarification, but Domicile does not suspend it. A data subject may \
          complain to the controller, which must acknowledge the complaint within 30 days \"beginning when the complaint is received\" \
@@ -111,7 +111,7 @@ pub static CH_FADP: RegimeRules = RegimeRules {
     caveats: Some(
         "The 30-day period applies expressly to access. The law sets no period for deletion, correction or objection, so Domicile applies \
          30 days to all request types. A controller that cannot respond in time must tell the data subject when it will respond (Data \
-         Protection Ordinance Art. 18). That article sets no maximum delay, so Domicile does not extend the deadline. Domicile's authors \
+         Protection Ordinance Art. 18). That article sets no maximum delay, so Domicile does not extend the deadline. The language model \
          did not check the text of the Ordinance.",
     ),
 };
@@ -137,7 +137,7 @@ pub static TR_KVKK: RegimeRules = RegimeRules {
     zones: single_zone("Europe/Istanbul"),
     counting_rule: "Law 6698 Art. 13(2)",
     caveats: Some(
-        "Domicile's authors read the cited provisions in translation and in summary form. An opt-out corresponds to the right to object \
+        "The language model read the cited provisions in translation and in summary form. An opt-out corresponds to the right to object \
          under Law 6698 Art. 11.",
     ),
 };

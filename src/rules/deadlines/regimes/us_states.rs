@@ -78,8 +78,8 @@ pub static US_VA: RegimeRules = RegimeRules {
     zones: single_zone("America/New_York"),
     counting_rule: "Va. Code 1-210(A): the day of receipt is not counted",
     caveats: Some(
-        "Domicile's authors read Va. \
-         Code 59.1-577 in an unofficial copy. They did not check its subsections B(1) and B(4), or Va. Code 1-210.",
+        "The language model read Va. \
+         Code 59.1-577 in an unofficial copy. It did not check its subsections B(1) and B(4), or Va. Code 1-210.",
     ),
 };
 
@@ -108,7 +108,7 @@ pub static US_CO: RegimeRules = RegimeRules {
     caveats: Some(
         "An opt-out must be honored \"as soon as feasibly possible and without undue delay\" (4 CCR 904-3 Rule 4.03). The rule sets no \
          fixed period, so 45 days is the outer limit. \
-         The description of C.R.S. 6-1-1306(2) is based on secondary sources. Domicile's authors did not check the text of C.R.S. \
+         The description of C.R.S. 6-1-1306(2) is based on secondary sources. The language model did not check the text of C.R.S. \
          2-4-108.",
     ),
 };
@@ -339,7 +339,7 @@ pub static US_UT: RegimeRules = RegimeRules {
         citation: "Utah Code 13-61-201(2)",
     },
     caveats: Some(
-        "The right to correction has applied since July 2026, under an amendment to Utah Code 13-61-201. Domicile's authors did not check \
+        "The right to correction has applied since July 2026, under an amendment to Utah Code 13-61-201. The language model did not check \
          the text of that amendment.",
     ),
     ..virginia_model(StateLaw {
@@ -378,7 +378,7 @@ pub static US_WA_HEALTH: RegimeRules = RegimeRules {
 
 pub static US_AL: RegimeRules = RegimeRules {
     caveats: Some(
-        "The law (House Bill 351) takes effect on 1 May 2027. Domicile also applies its periods to earlier requests. Domicile's authors \
+        "The law (House Bill 351) takes effect on 1 May 2027. Domicile also applies its periods to earlier requests. The language model \
          read the provisions on the response deadline, its extension, identity verification and deletion as quoted from the act in the \
          OpenAgreements practice guide. The effective date and the absence of an appeal process are based on secondary sources. Four \
          values are assumed: the first day of the period, the time zone, the stricter verification rule for opt-outs, and that \"the \
@@ -398,7 +398,7 @@ pub static US_AL: RegimeRules = RegimeRules {
 
 pub static US_LA: RegimeRules = RegimeRules {
     caveats: Some(
-        "The law (Act 502 of 2026) has applied since 1 January 2027. Domicile's authors read the provisions on the response deadline, \
+        "The law (Act 502 of 2026) has applied since 1 January 2027. The language model read the provisions on the response deadline, \
          its first day, its extension, identity verification, deletion and the appeal deadline as quoted from the act in the \
          OpenAgreements practice guide. The effective date is based on secondary sources. The time zone is assumed.",
     ),
@@ -416,7 +416,7 @@ pub static US_LA: RegimeRules = RegimeRules {
 
 pub static US_OK: RegimeRules = RegimeRules {
     caveats: Some(
-        "The law (Senate Bill 546) has applied since 1 January 2027. Domicile's authors read the provisions on the response deadline, \
+        "The law (Senate Bill 546) has applied since 1 January 2027. The language model read the provisions on the response deadline, \
          its first day, its extension, identity verification, deletion and the appeal deadline as quoted from the act in the \
          OpenAgreements practice guide. The effective date and the title are based on secondary sources. The time zone is assumed.",
     ),
