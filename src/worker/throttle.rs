@@ -21,8 +21,9 @@ use domicile_ledger::store_load::LoadSample;
 /// Smaller batches cause little load. They are never followed by a pause, so that occasional
 /// requests stay fast.
 pub const MIN_BULK_STEPS: u32 = 16;
-/// Guarantees progress on a store that is always busy.
-const MIN_DUTY_CYCLE: f64 = 0.45;
+/// Guarantees progress on a store that is always busy. An application that saturates the store
+/// loses most of its commit rate during the duty cycle.
+const MIN_DUTY_CYCLE: f64 = 0.12;
 /// With these two values, the duty cycle falls if more than a tenth of the commits are slow.
 const DECREASE_FACTOR: f64 = 0.8;
 const INCREASE_STEP: f64 = 0.02;
@@ -31,7 +32,7 @@ const INCREASE_STEP: f64 = 0.02;
 const BASELINE_SAMPLES: usize = 240;
 /// A commit is slow if it takes longer than the baseline times the factor, plus the margin.
 const SLOW_FACTOR: f64 = 1.5;
-const SLOW_MARGIN: Duration = Duration::from_millis(2);
+const SLOW_MARGIN: Duration = Duration::from_millis(1);
 /// A commit has stalled if it takes longer than the lower quartile of the samples times the factor,
 /// plus the margin. Unlike the baseline, that quartile includes the foreground's own load.
 const STALL_FACTOR: u32 = 3;
@@ -259,7 +260,7 @@ mod tests {
 
     #[test]
     fn recovers_after_fast_commits_a_new_baseline_or_missing_samples() {
-        for (latency_ms, samples) in [(2, 40), (20, 240)] {
+        for (latency_ms, samples) in [(2, 45), (20, 240)] {
             let mut throttle = congested();
             for n in 0..samples {
                 throttle.record_sample(NOW, sample(latency_ms, Some(n)));
@@ -299,7 +300,7 @@ mod tests {
                 clock += batch.elapsed + throttle.pause_after(NOW, &batch);
             }
             let share = busy.div_duration_f64(clock);
-            assert!((0.39..0.65).contains(&share), "{workers} workers: {share}");
+            assert!((0.1..0.3).contains(&share), "{workers} workers: {share}");
         }
     }
 
@@ -309,7 +310,7 @@ mod tests {
             let claimed_at = Duration::from_millis(claimed_ms);
             let batch = batch(claimed_at, elapsed_ms);
             let resume = claimed_at + batch.elapsed + congested().pause_after(NOW, &batch);
-            prop_assert!(resume.subsec_millis() <= 450, "{resume:?}");
+            prop_assert!(resume.subsec_millis() <= 120, "{resume:?}");
         }
     }
 
