@@ -76,8 +76,8 @@ pub fn format_table(results: &[BenchResult]) -> String {
     );
     // Durations are mostly below one second, while rates are mostly in the thousands.
     let format_number = |n: f64| match n.abs() {
-        n if n >= 100.0 => format!("{n:.1}"),
-        n => format!("{n:.4}"),
+        100.0.. => format!("{n:.1}"),
+        _ => format!("{n:.4}"),
     };
     for f in results {
         let [min, p50, p95, max] = [f.min, f.p50, f.p95, f.max].map(format_number);

@@ -182,6 +182,8 @@ const URI_OPTIONS: &str = "connect_timeout=2";
 /// Linux never abandons a TCP handshake sooner than this.
 const MIN_TCP_TIMEOUT_MS: i32 = 1000;
 const MAX_TCP_TIMEOUT_MS: i32 = 3000;
+/// The time that a client spends outside its two waits: the first retransmission, and its logins.
+const RECONNECT_OVERHEAD_MS: i32 = 300;
 /// Selects the primary in libpq, which uses the last occurrence of the option and supports
 /// `primary` only since version 14.
 const TARGET_READ_WRITE: &str = "target_session_attrs=read-write";
@@ -222,14 +224,14 @@ impl AppSecret {
     /// Returns how long a client waits for a host that acknowledges no packets, in milliseconds.
     ///
     /// If the primary's node is lost, a client waits twice: on its open connection, and when it
-    /// tries that host again. With half of the detection timeout each, both waits overlap with the
-    /// failover. A client with a single host gains nothing by giving up early.
+    /// tries that host again. Both waits should end just after the failover: a client that is early
+    /// waits a third time. A client with a single host gains nothing by giving up early.
     fn tcp_timeout_ms(&self) -> i32 {
         let Some(seconds) = self.detection_seconds.filter(|_| self.hosts.len() > 1) else {
             return MAX_TCP_TIMEOUT_MS;
         };
         let half_detection = seconds.saturating_mul(500);
-        half_detection.clamp(MIN_TCP_TIMEOUT_MS, MAX_TCP_TIMEOUT_MS)
+        (half_detection - RECONNECT_OVERHEAD_MS / 2).clamp(MIN_TCP_TIMEOUT_MS, MAX_TCP_TIMEOUT_MS)
     }
 
     /// Hashes the content without the password, together with the fingerprint of the CA bundle.
@@ -259,7 +261,7 @@ impl AppSecret {
         };
         let tcp_timeout_ms = self.tcp_timeout_ms();
         // pgJDBC takes whole seconds. Unlike libpq's timeout, this one does not interrupt a login.
-        let jdbc_timeout = (tcp_timeout_ms / 1000).min(2);
+        let jdbc_timeout = ((tcp_timeout_ms + RECONNECT_OVERHEAD_MS / 2) / 1000).min(2);
         // Recent versions of pgJDBC share that timeout among all hosts. A lost node or the login
         // to a standby can use it up, so the first host must usually be the primary.
         let jdbc_hosts = if self.hosts.len() > 1 && !service.is_empty() {
@@ -343,7 +345,7 @@ mod tests {
             data["uri"],
             format!(
                 "postgresql://app:S3cure%2Fp%40ss%231@s-1.ns.svc:5432,s-2.ns.svc:5432/app?target_session_attrs=primary\
-                 &target_session_attrs=read-write&connect_timeout=2&tcp_user_timeout=1500&{tls}"
+                 &target_session_attrs=read-write&connect_timeout=2&tcp_user_timeout=1350&{tls}"
             )
         );
         assert_eq!(
@@ -369,6 +371,7 @@ mod tests {
     fn client_timeouts_follow_detection_timeout_if_there_is_another_host() {
         for (hosts, detection_seconds, libpq, jdbc) in [
             (&["a", "b"][..], Some(1), 1000, 1),
+            (&["a", "b"], Some(4), 1850, 2),
             (&["a", "b"], Some(300), 3000, 2),
             (&["a", "b"], None, 3000, 2),
             (&["a"], Some(1), 3000, 2),
