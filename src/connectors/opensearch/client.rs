@@ -12,6 +12,7 @@ use tracing::debug;
 
 use super::error::{parse_response, unexpected_response};
 use super::login::OpenSearchLogin;
+use super::queries::merge_terms;
 use super::responses::{
     ByQueryResult, OPAQUE_ID_HEADER, ScrollPage, find_task_id, parse_by_query_result, parse_counts,
     parse_index_names, parse_scroll_page,
@@ -34,6 +35,8 @@ const RELEVANT_SETTINGS: &str = "index.uuid,index.blocks.*,index.translog.durabi
                         index.search.throttled,index.xpack.ccr.following_index,index.plugins.replication.follower.*";
 /// How long the server keeps a scroll context between two pages.
 const SCROLL_KEEP_ALIVE: &str = "5m";
+/// Counting this many queries separately costs less than an additional request.
+const MAX_SEPARATE_COUNTS: usize = 16;
 
 /// A client for one cluster, with the credentials that were current when it was created.
 #[derive(Clone)]
@@ -233,6 +236,25 @@ impl OpenSearchClient {
         if queries.is_empty() {
             return Ok(Vec::new());
         }
+        // After an erasure nothing matches, which one query shows at a fraction of the cost.
+        if let Some(union) = merge_terms(queries).filter(|_| queries.len() > MAX_SEPARATE_COUNTS)
+            && self
+                .count_each(index, &[&union], only, primary_only)
+                .await?
+                == [0]
+        {
+            return Ok(vec![0; queries.len()]);
+        }
+        self.count_each(index, queries, only, primary_only).await
+    }
+
+    async fn count_each(
+        &self,
+        index: &str,
+        queries: &[&Value],
+        only: Option<&Value>,
+        primary_only: bool,
+    ) -> Result<Vec<u64>, TargetError> {
         let aggregations = json!({"people": {"filters": {"filters": queries}}});
         let response = self
             .aggregate(index, aggregations, only, primary_only)

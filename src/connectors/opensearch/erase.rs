@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::array_elements::{ElementCondition, removal_script};
 use super::client::OpenSearchClient;
 use super::indices::ResolvedIndices;
-use super::queries::{SubjectQuery, any_of, subjects_per_query};
+use super::queries::{SubjectQuery, any_of, merge_terms, subjects_per_query};
 use super::responses::ByQueryResult;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::connector::ConnectorLimits;
@@ -124,8 +124,11 @@ impl RuleEraser<'_> {
         }
         let (mut stalled_attempts, mut individually) = (0, false);
         while !pending.is_empty() {
+            let queries = Vec::from_iter(pending.iter().map(|subject| &subject.query.filter));
             let group_size = if individually {
                 1
+            } else if self.rule.take_out.is_none() && merge_terms(&queries).is_some() {
+                pending.len()
             } else {
                 subjects_per_query(self.rule)
             };

@@ -23,6 +23,8 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Half of the servers' default limit on clauses per query.
 const MAX_CLAUSES: usize = 512;
+/// Well below the servers' default for `index.max_terms_count`.
+const MAX_MERGED_TERMS: usize = 4096;
 
 /// The query of one rule for one data subject.
 #[derive(Clone)]
@@ -218,7 +220,27 @@ pub fn any_of(queries: &[&Value]) -> Value {
     if queries.is_empty() {
         return json!({"match_none": {}});
     }
-    json!({"bool": {"should": queries, "minimum_should_match": 1}})
+    merge_terms(queries)
+        .unwrap_or_else(|| json!({"bool": {"should": queries, "minimum_should_match": 1}}))
+}
+
+/// Returns the union as one `terms` query, if every query tests only the same field. The server evaluates that many times faster than
+/// a clause for each data subject.
+#[must_use]
+pub fn merge_terms(queries: &[&Value]) -> Option<Value> {
+    let (mut field, mut merged) = (None, Vec::new());
+    for query in queries {
+        let [clause] = query.pointer("/bool/filter")?.as_array()?.as_slice() else {
+            return None;
+        };
+        let (name, terms) = clause.get("terms")?.as_object()?.iter().next()?;
+        if *field.get_or_insert(name) != name {
+            return None;
+        }
+        merged.extend(terms.as_array()?);
+    }
+    let field = field.filter(|_| merged.len() <= MAX_MERGED_TERMS)?;
+    Some(json!({"bool": {"filter": [{"terms": {field: merged}}]}}))
 }
 
 /// Why a query cannot reliably find a value in a field. The text continues a sentence that begins

@@ -7,14 +7,18 @@
 use std::collections::{HashSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
+use futures::{StreamExt as _, stream};
 
 use super::key_templates::ObjectLocation;
-use domicile_buckets::{ListCursor, MultipartUpload, ObjectStoreClient, VersionEntry};
+use domicile_buckets::{
+    BucketError, ListCursor, MultipartUpload, ObjectStoreClient, VersionEntry, VersionPage,
+};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Maximum number of requests that one batch has in flight.
 pub const MAX_CONCURRENT_REQUESTS: usize = 16;
+/// A round of listings may end at this many entries, which one request can delete.
+const MIN_ROUND_ENTRIES: usize = 1000;
 
 /// The locations of one data subject's objects.
 pub struct SubjectObjects {
@@ -97,14 +101,8 @@ impl<'p> VersionLister<'p> {
         if self.cursors.is_empty() {
             return Ok(None);
         }
-        let active: Vec<Cursor<'_>> = self
-            .cursors
-            .drain(..MAX_CONCURRENT_REQUESTS.min(self.cursors.len()))
-            .collect();
-        let pages = active
-            .iter()
-            .map(|c| store.list_versions(&c.location.path, c.next.as_ref()));
-        let pages = join_all(pages).await;
+        let pages = self.list_pages(store).await;
+        let active = Vec::from_iter(self.cursors.drain(..pages.len()));
         let mut listed = Vec::new();
         for (cursor, page) in active.into_iter().zip(pages) {
             let page = match page {
@@ -135,6 +133,31 @@ impl<'p> VersionLister<'p> {
             }));
         }
         Ok(Some(listed))
+    }
+
+    /// Lists a page for each of the first cursors. Many short pages are collected, so that one request can delete their objects.
+    async fn list_pages(&self, store: &ObjectStoreClient) -> Vec<Result<VersionPage, BucketError>> {
+        let requests = self
+            .cursors
+            .iter()
+            .map(|c| store.list_versions(&c.location.path, c.next.as_ref()));
+        let mut responses =
+            stream::iter(Vec::from_iter(requests)).buffered(MAX_CONCURRENT_REQUESTS);
+        let (mut pages, mut entries, mut is_full) = (Vec::new(), 0, false);
+        while let Some(page) = responses.next().await {
+            entries += page.as_ref().map_or(0, |page| page.entries.len());
+            is_full |= entries >= MIN_ROUND_ENTRIES
+                || page.as_ref().map_or(true, |page| page.next.is_some());
+            pages.push(page);
+            // `unfinished` requires that the next round includes every listing that continues. Those come first, and a round
+            // leaves at most as many of them as it always lists.
+            if pages.len() >= MAX_CONCURRENT_REQUESTS
+                && (is_full || self.started_at.elapsed() > self.timeout)
+            {
+                break;
+            }
+        }
+        pages
     }
 
     /// Returns the incomplete multipart uploads of the batch, each with its owner.

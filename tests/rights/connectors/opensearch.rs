@@ -282,6 +282,8 @@ async fn proxy_connection(mut client: TcpStream, upstream: String, proxy: Arc<Mu
     } else if let Ok(mut stream) = TcpStream::connect((upstream, PORT)).await
         && stream.write_all(&head).await.is_ok()
     {
+        // The last part of a long message would otherwise wait 40 ms for a delayed acknowledgment.
+        let _ = (client.set_nodelay(true), stream.set_nodelay(true));
         let _ = copy_bidirectional(&mut client, &mut stream).await;
     }
 }

@@ -166,3 +166,25 @@ proptest! {
         prop_assert!(values.as_array().unwrap().contains(&json!(text)));
     }
 }
+
+#[test]
+fn merges_only_queries_that_test_one_and_the_same_field() {
+    let terms = |field: &str, value: u32| json!({"terms": {field: [value]}});
+    let query = |clauses: &[Value]| json!({"bool": {"filter": clauses}});
+    let first = query(&[terms("id", 1)]);
+    assert_eq!(
+        any_of(&[&first, &query(&[terms("id", 2)])]),
+        query(&[json!({"terms": {"id": [1, 2]}})])
+    );
+    for other in [
+        query(&[terms("other", 2)]),
+        query(&[terms("id", 2), terms("tenant", 7)]),
+        query(&[json!({"nested": {"path": "a", "query": first}})]),
+        json!({"match_none": {}}),
+    ] {
+        assert_eq!(
+            any_of(&[&first, &other])["bool"]["should"],
+            json!([first, other])
+        );
+    }
+}

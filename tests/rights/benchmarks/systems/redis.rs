@@ -1,5 +1,5 @@
-//! Redis, with two keys of known name per data subject. The baseline sends one `UNLINK` and one
-//! `EXISTS` per batch.
+//! Redis, with two keys of known name per data subject. The baseline pipelines one `UNLINK` per
+//! data subject, and then sends one `EXISTS` for the batch.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -52,14 +52,13 @@ impl BenchmarkSystem for RedisSystem {
             let mut client = self.0.server.admin().await;
             let started_at = Instant::now();
             for batch in subjects.chunks(BATCH_SIZE) {
-                let keys = Vec::from_iter(batch.iter().flat_map(keys));
-                for (command, expected) in [("UNLINK", keys.len()), ("EXISTS", 0)] {
-                    let count = redis::cmd(command)
-                        .arg(&keys)
-                        .query_async::<usize>(&mut client)
-                        .await;
-                    assert_eq!(count.unwrap(), expected, "{command}");
+                let (mut unlink, mut exists) = (redis::pipe(), redis::cmd("EXISTS"));
+                for keys in batch.iter().map(keys) {
+                    unlink.unlink(&keys).ignore();
+                    exists.arg(&keys);
                 }
+                unlink.query_async::<()>(&mut client).await.unwrap();
+                assert_eq!(exists.query_async::<usize>(&mut client).await.unwrap(), 0);
             }
             started_at.elapsed()
         }
