@@ -15,7 +15,7 @@ export CLUSTER
 .DEFAULT_GOAL := help
 .PHONY: help setup demo down test soak soak-parts image plugin release generate docs screenshots fmt lint bench-backup bench-clients bench-clusters \
         bench-connectors bench-create bench-commit bench-desk bench-drill bench-failover bench-failover-patroni bench-idle \
-        bench-lifecycle bench-operator bench-residency bench-rights bench-scaling break status
+        bench-lifecycle bench-operator bench-residency bench-rights bench-scaling bench-tables break status
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-23s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -108,6 +108,9 @@ bench-rights: setup ## Measure privacy request throughput, latency and memory us
 
 bench-scaling: setup ## Compare worker autoscaling with KEDA in simulation (TRACES=n), then measure it on the test bed (RUNS=n, 0 to skip; BURST=n)
 	@scripts/bench scaling
+
+bench-tables: ## Write the results in target/figures into the tables of the manual and the README
+	@e2e/benchmarks/tables.py
 
 break: ## Partition the demo store's primary from the network, then watch the failover and recovery
 	@scripts/break
