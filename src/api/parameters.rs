@@ -34,7 +34,7 @@ pub fn max_connections(parameters: &BTreeMap<String, String>) -> u64 {
 /// Only rights workflows and rewinding standbys may use these connections, so an application that
 /// leaks connections cannot block privacy requests. 18 is enough for two gateways, the operator,
 /// and a worker that erases and exports at the same time. Lookups, opt-outs and resolutions can
-/// need more (see docs/stores/managing.md), but a higher value would take connections from the applications
+/// need more (see docs/stores/parameters.md), but a higher value would take connections from the applications
 /// of existing stores.
 #[must_use]
 pub fn reserved_connections(max_connections: u64) -> u64 {
@@ -247,7 +247,7 @@ pub fn rule() -> String {
 pub fn message() -> String {
     format!(
         "'parameters %s are managed by Domicile and cannot be set: remove them from spec.postgres.parameters (see \
-            docs/stores/managing.md)'.format([self.filter(k, {})])",
+            docs/stores/parameters.md)'.format([self.filter(k, {})])",
         is_reserved_cel()
     )
 }

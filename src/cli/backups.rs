@@ -122,7 +122,7 @@ pub fn render(store: &PrivacyDataStore, now: Timestamp) -> String {
         let _ = writeln!(
             out,
             "\nwarning: Secret {} holds the only copy of the backup encryption keys. Deleting the Secret or its namespace makes all \
-             backups unreadable. Set spec.backup.recoveryRecipient to keep a second copy (see docs/backups/backups.md)",
+             backups unreadable. Set spec.backup.recoveryRecipient to keep a second copy (see docs/operations/keys.md)",
             names::backup_keys(&store.name_any())
         );
     }
@@ -364,7 +364,7 @@ mod tests {
              measured RPO: losing all instances would have lost the last 4 s of commits\n\
              \n\
              warning: Secret books-backup-keys holds the only copy of the backup encryption keys. Deleting the Secret or its namespace \
-             makes all backups unreadable. Set spec.backup.recoveryRecipient to keep a second copy (see docs/backups/backups.md)\n"
+             makes all backups unreadable. Set spec.backup.recoveryRecipient to keep a second copy (see docs/operations/keys.md)\n"
         );
         let document = json::details(&store(&backup, &status));
         assert_eq!(

@@ -48,7 +48,7 @@ pub enum CoordinationError {
     #[error(
         "the store's coordination database was not written by an operator that holds the store's CA: \
          check that spec.sharedSecretRef names the same Secret in every cluster. If the database was \
-         edited by hand, reset it as described in docs/multi-cluster/setup.md"
+         edited by hand, reset it as described in docs/multi-cluster/operations.md"
     )]
     NotAuthentic,
     #[error(

@@ -144,13 +144,19 @@ fn index_links_to_every_page_and_readme_to_every_section() {
 fn paths_in_sources_and_manifests_resolve() {
     let pattern = Regex::new(r"\b(docs/[a-z/-]+\.md)(?:#([\w-]+))?").expect("a pattern");
     let mut paths = BTreeSet::new();
-    let mut pending = Vec::from(["src", "charts", "config", "scripts"].map(|dir| repo_root().join(dir)));
+    let mut pending =
+        Vec::from(["src", "charts", "config", "scripts"].map(|dir| repo_root().join(dir)));
     while let Some(path) = pending.pop() {
         if let Ok(entries) = path.read_dir() {
             pending.extend(entries.map(|entry| entry.expect("an entry").path()));
         } else if let Ok(text) = std::fs::read_to_string(&path) {
             let found = pattern.captures_iter(&text);
-            paths.extend(found.map(|c| (PathBuf::from(&c[1]), c.get(2).map(|a| a.as_str().to_owned()))));
+            paths.extend(found.map(|c| {
+                (
+                    PathBuf::from(&c[1]),
+                    c.get(2).map(|a| a.as_str().to_owned()),
+                )
+            }));
         }
     }
     assert!(paths.len() > 80, "only {} paths", paths.len());

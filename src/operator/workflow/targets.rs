@@ -169,7 +169,7 @@ fn cluster_issues(observed: &ObservedState) -> Option<Vec<TargetIssue>> {
                 reasons::CLUSTER_UNREACHABLE,
                 format!(
                     "only cluster {clusters} can process it, and no operator reports the workflow from there. Restore that cluster, or \
-                     remove it as described in docs/requests/lifecycle.md"
+                     remove it as described in docs/multi-cluster/cluster-loss.md"
                 ),
             ),
         };
