@@ -15,10 +15,26 @@ use crate::probes::StatusSnapshot;
 
 /// Short, because a node shutdown may grant a pod only 15 seconds. A requested switchover waits longer.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a former primary's pod outlasts its switchover. Reconnecting clients try its address too. The pod refuses them at once,
+/// whereas they would wait for a timeout while its network is being removed.
+const RECONNECT_PERIOD: Duration = Duration::from_secs(1);
 
 impl Manager {
     /// Cancels background jobs, steps down and stops PostgreSQL.
     pub(super) async fn shut_down(&mut self, mode: ShutdownMode) {
+        let was_primary = self.channels.agent.view.borrow().serving;
+        self.stop_serving(mode).await;
+        let primary = self.channels.agent.view.borrow().primary.clone();
+        if was_primary && primary.is_some_and(|p| p != self.context.config.instance) {
+            let immediate = self
+                .channels
+                .shutdown
+                .wait_for(|mode| *mode == Some(ShutdownMode::Immediate));
+            let _ = tokio::time::timeout(RECONNECT_PERIOD, immediate).await;
+        }
+    }
+
+    async fn stop_serving(&mut self, mode: ShutdownMode) {
         info!(how = ?mode, "shutting down");
         if mode == ShutdownMode::Fast
             && self
