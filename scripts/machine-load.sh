@@ -1,6 +1,10 @@
 # Records the hardware and the CPU load of a benchmark run. Sourced after lib.sh.
 # shellcheck shell=bash
 
+# Read before the build, since the checkout may change during a run. Only the product's code makes it dirty.
+measured_commit=$(git -C "$CHECKOUT" rev-parse --short HEAD 2>/dev/null || true)
+git -C "$CHECKOUT" diff --quiet HEAD -- src Cargo.toml Cargo.lock 2>/dev/null || measured_commit+=-dirty
+
 # cpu_ticks: prints the total, busy, I/O wait and steal time of all CPUs since boot.
 cpu_ticks() { awk '/^cpu / { busy = $2 + $3 + $4 + $7 + $8; printf "%.0f %.0f %.0f %.0f\n", busy + $5 + $6 + $9, busy, $6, $9 }' /proc/stat; }
 
@@ -25,7 +29,7 @@ with_load_recorded() {
   mkdir -p target/figures
   {
     printf '{"start":"%s","seconds":%d,"exitCode":%d,"commit":"%s",' "$(date --utc --date="@$begin" +%FT%TZ)" $((EPOCHSECONDS - begin)) \
-      "$status" "$(git -C "$CHECKOUT" describe --always --dirty --exclude='*' 2>/dev/null || true)"
+      "$status" "$measured_commit"
     printf '"cpu":"%s","cores":%d,"memoryMiB":%d,' "$(LC_ALL=C lscpu | sed -n '/^Model name:/{s/[^:]*: *//;s/["\\]//g;p;q}')" "$(nproc)" \
       "$(awk '/^MemTotal/ { printf "%d", $2 / 1024 }' /proc/meminfo)"
     printf '"busyPercentBefore":%d,"busyPercent":%d,"iowaitPercent":%d,"stealPercent":%d}\n' "$before" "$busy" "$iowait" "$steal"

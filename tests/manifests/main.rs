@@ -5,6 +5,7 @@
 
 mod api;
 mod api_reference;
+mod benchmark_tables;
 mod cli;
 mod manual;
 mod packaging;

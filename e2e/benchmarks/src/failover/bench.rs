@@ -135,7 +135,10 @@ fn reported_combinations(options: &FailoverBenchOptions) -> Vec<(FailoverCase, u
     let mut latencies: BTreeSet<u64> = options.latencies.iter().copied().collect();
     latencies.extend([0, 40]);
     let with_latencies = |case: FailoverCase| latencies.iter().map(move |latency| (case, *latency));
-    cases::all().into_iter().flat_map(with_latencies).collect()
+    cases::all_with_variants()
+        .into_iter()
+        .flat_map(with_latencies)
+        .collect()
 }
 
 /// Executes the runs that have no saved sample yet. Returns an error message for each failed run.

@@ -3,6 +3,7 @@
 //!
 //! The faults themselves are implemented by [`super::inject`] and the test bed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -164,17 +165,7 @@ impl FailoverCase {
     /// Parses a case name, which may end in a variant, as in `pod-kill:delete`. The error lists the valid names.
     pub fn parse(name: &str) -> Result<Self> {
         let names = || all().iter().map(ToString::to_string).collect::<Vec<_>>();
-        let with_variants = all().into_iter().flat_map(|case| {
-            let variants = [1, 2, 3].map(|run| Some(case.variant(run)).filter(|v| !v.is_empty()));
-            [None]
-                .into_iter()
-                .chain(variants)
-                .map(move |fixed_variant| Self {
-                    fixed_variant,
-                    ..case
-                })
-        });
-        let found = with_variants
+        let found = all_with_variants()
             .into_iter()
             .find(|case| case.to_string() == name);
         found.with_context(|| {
@@ -283,6 +274,23 @@ pub fn all() -> Vec<FailoverCase> {
     cases
 }
 
+/// Returns all cases, each followed by the cases that run only one of its variants.
+#[must_use]
+pub fn all_with_variants() -> Vec<FailoverCase> {
+    let with_variants = |case: FailoverCase| {
+        let variants = BTreeSet::from([1, 2, 3].map(|run| case.variant(run)));
+        let variants = variants.into_iter().filter(|v| !v.is_empty()).map(Some);
+        [None]
+            .into_iter()
+            .chain(variants)
+            .map(move |fixed_variant| FailoverCase {
+                fixed_variant,
+                ..case
+            })
+    };
+    all().into_iter().flat_map(with_variants).collect()
+}
+
 /// Parses case names separated by commas or spaces. An empty list selects all cases except
 /// `needless`, which takes an hour.
 pub fn parse_cases(list: &str) -> Result<Vec<FailoverCase>> {
@@ -335,7 +343,6 @@ pub(crate) fn select_cases<C: Copy>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeSet;
 
     #[test]
     fn parses_case_names_and_latency_lists() {
