@@ -94,7 +94,9 @@ pub fn render(store: &PrivacyDataStore, now: Timestamp) -> String {
     match &store.spec.backup {
         None if has_backups => out.push_str("backups are disabled; existing backups are kept\n"),
         None => {
-            out.push_str("backups are not configured; see docs/backups/backups.md to enable them\n")
+            out.push_str(
+                "backups are not configured; see docs/backups/backups.md to enable them\n",
+            );
         }
         Some(backup) => {
             let _ = writeln!(

@@ -19,7 +19,8 @@ fn assert_alias<K: Serialize + DeserializeOwned>(
 ) {
     for value in [standard, original] {
         assert_accepted(sample, pointer, value);
-        let parsed: K = serde_json::from_value(with_field(sample, pointer, value)).unwrap();
+        let parsed: K =
+            serde_json::from_value(with_field(sample, pointer, value)).expect("a valid object");
         assert_eq!(json!(parsed).pointer(pointer), Some(original));
     }
 }

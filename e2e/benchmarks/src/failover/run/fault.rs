@@ -136,7 +136,7 @@ impl FailoverRun<'_> {
                 inject::request_switchover(scope, &self.fixture.store, &other.name).await?;
             }
             (FaultKind::RollingUpdate, _) => {
-                inject::replace_pods(scope, &self.fixture.store).await?
+                inject::replace_pods(scope, &self.fixture.store).await?;
             }
             (FaultKind::NodePartition | FaultKind::CanceledCommits, _) => {
                 testbed
