@@ -341,7 +341,7 @@ mod tests {
             ("received", "soon"),
             ("header", "top"),
             ("rows", "Rejected=skip"),
-            ("rows", "struck=skip"),
+            ("rows", "struck=maybe"),
             ("colour", "red"),
         ] {
             assert!(settings.apply(setting, value).is_err(), "{setting}");

@@ -84,6 +84,9 @@ fn manifests_in(page: &str) -> Result<Vec<Value>> {
     let mut manifests = Vec::new();
     for captures in block.captures_iter(page) {
         let (_, [yaml]) = captures.extract();
+        // A block in a list item is indented.
+        let indent = &yaml[..yaml.len() - yaml.trim_start_matches(' ').len()];
+        let yaml = &format!("\n{yaml}").replace(&format!("\n{indent}"), "\n");
         let documents: Vec<Value> =
             serde_yaml::from_multiple(yaml).with_context(|| format!("invalid YAML:\n{yaml}"))?;
         for document in documents {

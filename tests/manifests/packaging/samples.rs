@@ -46,6 +46,9 @@ fn assert_fields_preserved(path: &str, before: &Value, after: &Value) {
                 assert_fields_preserved(&format!("{path}[{index}]"), before, after);
             }
         }
+        // An alias is serialized under its original name.
+        _ if before == "CaseInsensitive" => assert_eq!(after, "AnyCase", "{path}"),
+        _ if before == "Switchover" => assert_eq!(after, "HandOver", "{path}"),
         _ => assert_eq!(before, after, "{path}"),
     }
 }

@@ -366,11 +366,8 @@ impl FakeState {
 
     fn delete_by_query(&mut self, body: &Value) -> (u16, String) {
         let clauses = body.pointer("/query/bool/should").and_then(Value::as_array);
-        let ids: Vec<u64> = clauses
-            .into_iter()
-            .flatten()
-            .flat_map(queried_subject_ids)
-            .collect();
+        let clauses = clauses.map_or(std::slice::from_ref(&body["query"]), Vec::as_slice);
+        let ids: Vec<u64> = clauses.iter().flat_map(queried_subject_ids).collect();
         let mut response = json!({"timed_out": false, "version_conflicts": 0, "failures": []});
         if self.remaining_conflicts > 0 {
             self.remaining_conflicts -= 1;

@@ -193,7 +193,8 @@ mod tests {
         );
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();
         let dcs = &value["bootstrap"]["dcs"];
-        assert_eq!(dcs["synchronous_mode"], true);
+        assert_eq!(dcs["synchronous_mode"], "quorum");
+        assert_eq!(dcs["synchronous_mode_strict"], true);
         assert_eq!((&dcs["ttl"], &dcs["loop_wait"]), (&json!(20), &json!(1)));
         // Patroni rejects timeouts that leave no time for a retry.
         for c in [PatroniTimeouts::DEFAULT, PatroniTimeouts::FAST] {

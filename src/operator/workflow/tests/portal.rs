@@ -75,7 +75,7 @@ fn portal_that_cannot_work_is_refused() {
     for (parent, field, value, expected) in [
         ("", "mail", Value::Null, "add spec.mail"),
         ("", "resolve", Value::Null, "add spec.resolve"),
-        ("/resolve", "compare", json!([]), "like: AnyCase"),
+        ("/resolve", "compare", json!([]), "like: CaseInsensitive"),
         ("", "desk", desk, "the desk's host name"),
         (
             "",
