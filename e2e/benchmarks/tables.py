@@ -6,6 +6,7 @@ max or runs; without it, the cell gets the median and the range. A final ! compa
 and makes a miss bold. <!--FILE--> gets the commit and the machine. A section changes only if all of its rows were measured.
 """
 
+import functools
 import json
 import math
 import pathlib
@@ -26,6 +27,7 @@ def is_current(commit: str) -> bool:
     return subprocess.run(command, stderr=subprocess.DEVNULL, check=False).returncode == 0
 
 
+@functools.cache
 def describe_runs(name: str) -> str:
     """Returns where a benchmark ran. Exits if a run had other code than the checkout, because results files merge several runs."""
     runs = [json.loads(line) for line in (FIGURES / f"{name}.load.jsonl").read_text().splitlines()]
@@ -61,6 +63,7 @@ def meets_goal(line: str, result: dict, statistic: str | None) -> bool:
     return value <= limit if goal[1] == "≤" else value >= limit
 
 
+@functools.cache
 def read_results(name: str) -> dict[str, dict]:
     path = FIGURES / f"{name}.json"
     return {result["name"]: result for result in json.loads(path.read_text())} if path.exists() else {}

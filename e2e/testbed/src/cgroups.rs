@@ -61,7 +61,7 @@ pub fn create(name: &str) -> Result<()> {
             fs::create_dir_all(&dir)
                 .with_context(|| format!("failed to create the cgroup {}", dir.display()))?;
             if part == CGROUP {
-                set_cpu_weight(&dir, 100 * CPU_WEIGHT_FACTOR)?;
+                raise_cpu_weight(&dir)?;
             }
             // A new v1 cpuset is empty and accepts no processes until it has CPUs and memory nodes.
             for file in ["cpuset.cpus", "cpuset.mems"] {
@@ -88,11 +88,11 @@ pub fn create(name: &str) -> Result<()> {
 /// clients, and stalls for tenths of a second in every failover.
 const CPU_WEIGHT_FACTOR: u32 = 8;
 
-fn set_cpu_weight(dir: &Path, percent: u32) -> Result<()> {
+fn raise_cpu_weight(dir: &Path) -> Result<()> {
     for (file, default_weight) in [("cpu.shares", 1024), ("cpu.weight", 100)] {
         let path = dir.join(file);
         if path.exists() {
-            fs::write(&path, (default_weight * percent / 100).to_string())
+            fs::write(&path, (default_weight * CPU_WEIGHT_FACTOR).to_string())
                 .with_context(|| format!("failed to write {}", path.display()))?;
         }
     }

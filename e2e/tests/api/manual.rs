@@ -10,7 +10,7 @@ use regex::Regex;
 use serde_json::Value;
 
 use super::fixture::{ApiFixture, repo_root};
-use super::platforms::{PLATFORM_KINDS, install_schemaless_crds};
+use super::platforms::{PLATFORM_KINDS, dry_run, install_schemaless_crds};
 
 /// The API groups of files that configure a tool, and are not applied to a cluster.
 const FILE_FORMATS: [&str; 1] = ["kustomize.config.k8s.io"];
@@ -38,31 +38,14 @@ async fn accepts_every_manifest_in_the_manual() -> Result<()> {
             }
         }
         checked += manifests.len();
-        if let Err(error) = validate(&fixture, &manifests).await {
+        let stream = String::from_iter(manifests.iter().map(Value::to_string));
+        if let Err(error) = dry_run(&fixture, stream.as_bytes()).await {
             rejected.push(format!("{name}: {error}"));
         }
     }
     ensure!(rejected.is_empty(), "{}", rejected.join("\n"));
     ensure!(checked > 40, "only {checked} manifests");
     fixture.shut_down()
-}
-
-async fn validate(fixture: &ApiFixture, manifests: &[Value]) -> Result<()> {
-    let file = tempfile::NamedTempFile::new()?;
-    std::fs::write(
-        &file,
-        String::from_iter(manifests.iter().map(Value::to_string)),
-    )?;
-    let path = file.path().to_string_lossy();
-    let arguments = [
-        "apply",
-        "--server-side",
-        "--dry-run=server",
-        "--validate=strict",
-        "-f",
-        &path,
-    ];
-    fixture.kubectl(&arguments).await.map(drop)
 }
 
 fn add_pages(folder: &Path, pages: &mut Vec<PathBuf>) -> Result<()> {

@@ -42,6 +42,23 @@ async fn kubectl(fixture: &ApiFixture, arguments: &str) -> Result<String> {
     fixture.kubectl(&Vec::from_iter(arguments.split(' '))).await
 }
 
+/// Has the API server validate the manifests without storing them, and returns kubectl's output.
+pub(super) async fn dry_run(fixture: &ApiFixture, manifests: &[u8]) -> Result<String> {
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, manifests)?;
+    let path = file.path().to_string_lossy();
+    fixture
+        .kubectl(&[
+            "apply",
+            "--server-side",
+            "--dry-run=server",
+            "--validate=strict",
+            "-f",
+            &path,
+        ])
+        .await
+}
+
 pub(super) async fn install_schemaless_crds(
     fixture: &ApiFixture,
     kinds: &[(&str, &str)],
@@ -134,18 +151,7 @@ async fn check_chart(fixture: &ApiFixture, platform: &str) -> Result<Value> {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    let file = tempfile::NamedTempFile::new()?;
-    std::fs::write(&file, output.stdout)?;
-    let path = file.path().to_string_lossy();
-    let apply = [
-        "apply",
-        "--server-side",
-        "--dry-run=server",
-        "--validate=strict",
-        "-f",
-        &path,
-    ];
-    let applied = fixture.kubectl(&apply).await?;
+    let applied = dry_run(fixture, &output.stdout).await?;
     ensure!(
         applied.contains("serviceaccount/domicile-operator "),
         "{applied}"
