@@ -8,6 +8,7 @@
 //!                                   spec.backup.recoveryRecipient
 //!   workflow-keys/WORKFLOW/3f9a01c2/epoch-2026-11-22.age
 //!                                   likewise, a key of a workflow with its ledger in the store
+//!   annotations/SECRET.json         a merge patch that restores a key Secret's annotations
 //!   LINEAGE/
 //!     line.json                     lineage metadata
 //!     workflows.json                exists if the store has held workflow ledgers
@@ -125,6 +126,12 @@ pub fn day_from_key_path(name: &str) -> Option<&str> {
 #[must_use]
 pub fn workflow_key_path(workflow: &str, set: &str, key: &str) -> String {
     format!("{WORKFLOW_KEYS_DIR}{workflow}/{set}/{key}.age")
+}
+
+/// Returns the name of the object that holds the annotations of an escrowed Secret.
+#[must_use]
+pub fn annotations_path(secret: &str) -> String {
+    format!("annotations/{secret}.json")
 }
 
 /// Splits an object name built by [`workflow_key_path`] into workflow, key set and key name.

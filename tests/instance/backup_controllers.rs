@@ -300,6 +300,37 @@ async fn escrows_backup_and_workflow_keys_before_first_backup() {
 }
 
 #[tokio::test]
+async fn escrows_the_current_annotations_of_the_key_secrets() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        fixture.reconcile_location(&LocationController::new(fixture.ctx.clone())).await;
+        fixture.server.update(&format!("{SECRETS_PATH}/readers-rights-keys"), |secret| {
+            *secret = json!({ "metadata": { "name": "readers-rights-keys" }, "data": { "hash": "aGFzaA==" } });
+        });
+        let (controller, bucket) = (fixture.backup_controller(), fixture.minio.bucket("p/n/s/"));
+        fixture.reconcile_store(&controller).await;
+        for (secret, annotation, record) in [
+            ("readers-rights-keys", "domicile.dev/ledger", r#"{"store":"s"}"#),
+            ("readers-rights-keys", "domicile.dev/ledger", r#"{"lastHoldAt":"2026-11-22T10:00:00Z"}"#),
+            ("s-backup-keys", "domicile.dev/erasure-history", r#"{"leftBy":["readers"]}"#),
+        ] {
+            // After `kubectl apply`, another annotation holds the keys in plain text.
+            fixture.server.update(&format!("{SECRETS_PATH}/{secret}"), |secret| {
+                secret["metadata"]["annotations"] =
+                    json!({ annotation: record, "kubectl.kubernetes.io/last-applied-configuration": "keys" });
+            });
+            fixture.reconcile_store(&controller).await;
+            let patch = bucket.get(&format!("annotations/{secret}.json"), 1 << 20).await.unwrap();
+            assert_eq!(
+                serde_json::from_slice::<Value>(&patch.unwrap()).unwrap(),
+                json!({ "metadata": { "annotations": { annotation: record } } })
+            );
+        }
+    }))
+    .await;
+}
+
+#[tokio::test]
 async fn reports_lifecycle_rule_that_expires_backups_early() {
     Box::pin(crate::with_timeout(async {
         let fixture = OperatorFixture::new().await;

@@ -8,13 +8,16 @@
 //!
 //! Each key is uploaded before anything that it decrypts. Losing a Secret does not delete the
 //! escrowed copies of its keys, because that is when they are needed.
+//!
+//! The Secrets' annotations are uploaded too. Without them, a recovered cluster could not tell that
+//! a restore lacks erasures or legal holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, anyhow, ensure};
 use domicile_api::backup_location::BucketSeen;
 use domicile_api::store_backup::Backup;
-use domicile_api::{RightsWorkflow, names};
+use domicile_api::{RightsWorkflow, labels, names};
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::layout::{self, KEYS_DIR, WORKFLOW_KEYS_DIR};
 use domicile_backup::retention;
@@ -43,6 +46,8 @@ pub struct KeyEscrow {
     object_names: Option<BTreeSet<String>>,
     /// The recipient for which the keys were last encrypted.
     recipient: Option<String>,
+    /// The last uploaded content of each annotations file, by object name.
+    annotations: BTreeMap<String, String>,
 }
 
 /// The keys of the workflows whose ledger is in the store.
@@ -88,12 +93,15 @@ struct WorkflowKeySet {
     keys: BTreeMap<String, Vec<u8>>,
     /// Whether keys that the workflow needs are missing.
     has_lost_keys: bool,
+    /// The result of [`annotations_patch`].
+    annotations: Option<(String, String)>,
 }
 
 impl WorkflowKeySet {
     /// Returns `None` if the Secret has no hash key (the key that hashes data subjects'
     /// identifiers), which means that the Secret is still incomplete.
     fn new(workflow: &RightsWorkflow, secret: Secret) -> Option<Self> {
+        let annotations = annotations_patch(&secret);
         let keys: BTreeMap<String, Vec<u8>> = secret
             .data
             .unwrap_or_default()
@@ -106,8 +114,19 @@ impl WorkflowKeySet {
             set_id: hex::encode(&digest[..4]),
             keys,
             has_lost_keys: current_confirmation_code(workflow).is_some(),
+            annotations,
         })
     }
+}
+
+/// Returns the object name and content of a merge patch that restores what the operator has
+/// recorded in a key Secret's annotations, if anything.
+fn annotations_patch(secret: &Secret) -> Option<(String, String)> {
+    let mut recorded = secret.annotations().clone();
+    recorded.retain(|name, _| [labels::LEDGER, labels::ERASURE_HISTORY].contains(&name.as_str()));
+    let patch = serde_json::json!({ "metadata": { "annotations": recorded } });
+    let name = layout::annotations_path(&secret.name_any());
+    (!recorded.is_empty()).then(|| (name, patch.to_string()))
 }
 
 /// Reads the keys of the workflows whose ledger is in the store.
@@ -207,6 +226,21 @@ impl KeyEscrow {
             escrowed.insert(name);
         }
         self.recipient = Some(recipient.to_owned());
+        let of_workflows = workflows.local.iter().map(|set| set.annotations.clone());
+        let patches = Vec::from_iter(
+            of_workflows
+                .chain([annotations_patch(keys.secret())])
+                .flatten(),
+        );
+        for (name, patch) in patches {
+            if self.annotations.get(&name) != Some(&patch) {
+                bucket
+                    .put(&name, patch.clone())
+                    .await
+                    .map_err(|e| anyhow!("failed to upload {name}: {}", e.detail))?;
+                self.annotations.insert(name, patch);
+            }
+        }
         Ok(())
     }
 
@@ -342,6 +376,7 @@ mod tests {
                 .map(|(name, key)| (name.to_owned(), vec![key]))
                 .into(),
             has_lost_keys,
+            annotations: None,
         };
         let name = |key: &str| layout::workflow_key_path("readers", "a", key);
         let escrowed: BTreeSet<String> = [
@@ -415,6 +450,7 @@ mod tests {
             set_id: "b".into(),
             keys: [(HASH_KEY.to_owned(), vec![1])].into(),
             has_lost_keys: true,
+            annotations: None,
         };
         let oldest = Some("2026-11-10T01:00:00Z".parse().unwrap());
         let running = WorkflowKeys {
@@ -450,7 +486,7 @@ mod tests {
             let spec = serde_json::from_value(spec).unwrap();
             let escrow = KeyEscrow {
                 object_names,
-                recipient: None,
+                ..KeyEscrow::default()
             };
             assert_eq!(escrow.residue_days(&spec, &bucket), expected);
             assert_eq!(escrow.residue_days(&spec, &versioned), 0);

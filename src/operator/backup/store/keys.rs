@@ -147,6 +147,11 @@ impl BackupKeys {
             .is_none_or(|r| r.status.is_complete() && self.secret.data.is_some())
     }
 
+    #[must_use]
+    pub fn secret(&self) -> &Secret {
+        &self.secret
+    }
+
     /// Iterates over the names of the active keys in all clusters of a multi-cluster store.
     fn replicated_names(&self) -> impl Iterator<Item = &str> {
         self.replication.iter().flat_map(|r| r.status.held_names())
