@@ -41,7 +41,7 @@ use domicile_erasure::connector::{
     residue_or_default,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_requests::evidence::{Evidence, Fact};
+use domicile_requests::evidence::{Evidence, Fact, FactKind};
 use domicile_requests::model::{CorrectionValues, Finding, Identifiers, Severity};
 use domicile_requests::workflow_file::{Resolution, Service, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
@@ -178,7 +178,7 @@ impl WebhookConnector {
                     return Err(TargetError::new(FailureReason::Refused, message));
                 }
             };
-let mut details = Evidence::from_iter(found.map(Fact::Found));
+            let mut details = Evidence::from_iter(found.map(Fact::Found));
             details.record(Fact::RespondedAt(Timestamp::now()));
             Ok(details)
         });
@@ -189,15 +189,27 @@ let mut details = Evidence::from_iter(found.map(Fact::Found));
     async fn probe_batch(
         &self,
         subjects: &[Subject<'_>],
+        erased: &[Evidence],
     ) -> Result<SubjectResults<Presence>, TargetError> {
         let results = self
             .call_in_batches::<ProbeEntry>(&self.probe_client, self.probe_endpoint(), subjects)
             .await?;
         let now = Timestamp::now();
-        let presences = results.into_iter().map(|entry| {
+        // Only the state `started` leaves open whether the service had data.
+        let has_started = |n: usize| {
+            erased
+                .get(n)
+                .is_some_and(|erased| erased.has(FactKind::RespondedAt) && erased.found().is_none())
+        };
+        let presences = results.into_iter().enumerate().map(|(n, entry)| {
             let entry = entry?;
             Ok(match entry.state {
                 ProbeState::Gone => self.probe_result_without_data(entry.until, now),
+                ProbeState::StillThere if has_started(n) => {
+                    let message =
+                        "the service has started the erasure, and has not finished it yet";
+                    return Err(TargetError::new(FailureReason::InProgress, message));
+                }
                 ProbeState::StillThere => Presence::Present,
             })
         });
@@ -287,9 +299,9 @@ impl Connector for WebhookConnector {
     fn probe<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-        _: &'a [Evidence],
+        erased: &'a [Evidence],
     ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
-        self.probe_batch(subjects).boxed()
+        self.probe_batch(subjects, erased).boxed()
     }
 
     fn export<'a>(

@@ -437,6 +437,10 @@ pub fn describe_blocker(target: Option<&str>, reason: &str, detail: Option<&str>
             format!("data reappeared in {target} after it was deleted"),
             CONTACT_TARGET_ADMIN,
         ),
+        "in-progress" => (
+            format!("{target} has started the deletion, and has not finished it yet"),
+            CONTACT_TARGET_ADMIN,
+        ),
         "lease-expired" => (
             format!("the worker for {target} is repeatedly interrupted"),
             CONTACT_WORKFLOW_ADMIN,
@@ -563,6 +567,7 @@ mod tests {
             FailureReason::Locked,
             FailureReason::StillThere,
             FailureReason::Protocol,
+            FailureReason::InProgress,
         ];
         let codes = reasons.map(FailureReason::as_str);
         let others = ["lease-expired", "no-worker", "retired", "rules-leave-out"];

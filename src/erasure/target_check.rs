@@ -242,6 +242,7 @@ pub fn is_transient(reason: FailureReason) -> bool {
         | FailureReason::Timeout
         | FailureReason::Locked
         | FailureReason::StillThere
+        | FailureReason::InProgress
         | FailureReason::Protocol => true,
         FailureReason::Credentials
         | FailureReason::Missing

@@ -32,6 +32,8 @@ pub enum FailureReason {
     Protocol,
     /// The erasure would change data that a legal hold protects.
     LegalHold,
+    /// The target has accepted the erasure, and has not finished it yet.
+    InProgress,
 }
 
 impl FailureReason {
@@ -50,6 +52,7 @@ impl FailureReason {
             Self::StillThere => "still-there",
             Self::Protocol => "protocol",
             Self::LegalHold => "legal-hold",
+            Self::InProgress => "in-progress",
         }
     }
 
@@ -67,7 +70,8 @@ impl FailureReason {
             | Self::Refused
             | Self::Locked
             | Self::StillThere
-            | Self::LegalHold => false,
+            | Self::LegalHold
+            | Self::InProgress => false,
         }
     }
 }

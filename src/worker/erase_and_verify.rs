@@ -219,7 +219,12 @@ impl<'a> BatchExecution<'a> {
                     for (i, presence) in to_recheck.into_iter().zip(response) {
                         match presence {
                             Err(failure) if requires_new_erasure(&failure) => to_erase.push(i),
-                            Ok(Presence::Present) => {
+                            // The first probe has shown that an asynchronous erasure had finished.
+                            Ok(Presence::Present)
+                            | Err(TargetError {
+                                reason: FailureReason::InProgress,
+                                ..
+                            }) => {
                                 self.metrics.record_resurrection();
                                 to_erase.push(i);
                             }
@@ -302,6 +307,9 @@ impl<'a> BatchExecution<'a> {
         for (i, response) in call_results.entries {
             let step_result = match response {
                 Ok(step_result) => step_result,
+                Err(failure) if failure.reason == FailureReason::InProgress => {
+                    ErasureResult::Failed(failure)
+                }
                 // Whether the subject or the target is at fault is known only at the end of the
                 // batch.
                 Err(failure) if blame_undecided && !is_request_fault(&failure) => {
@@ -398,7 +406,8 @@ impl<'a> BatchExecution<'a> {
         match &response {
             Err(_) => self.metrics.record_probe_failure(),
             Ok(response) => {
-                for _ in response.iter().filter(|result| result.is_err()) {
+                let failures = response.iter().filter_map(|result| result.as_ref().err());
+                for _ in failures.filter(|failure| failure.reason != FailureReason::InProgress) {
                     self.metrics.record_probe_failure();
                 }
             }
@@ -492,11 +501,11 @@ fn requires_new_erasure(failure: &TargetError) -> bool {
     failure.reason == FailureReason::Protocol
 }
 
-/// Returns whether the request itself causes the failure, regardless of the target's health.
+/// Returns whether the failure concerns only the request, and says nothing about the target's health.
 fn is_request_fault(failure: &TargetError) -> bool {
     matches!(
         failure.reason,
-        FailureReason::Identifier | FailureReason::LegalHold
+        FailureReason::Identifier | FailureReason::LegalHold | FailureReason::InProgress
     )
 }
 
@@ -555,7 +564,7 @@ impl CallResults {
         self.entries.push((i, Err(failure)));
     }
 
-    /// Summarizes the call. Invalid requests are ignored, because they never reached the target.
+    /// Summarizes the call. Failures that concern only a request are ignored.
     fn outcome(&self) -> CallOutcome {
         let attempted = || {
             let results = self.entries.iter().map(|(_, response)| response);

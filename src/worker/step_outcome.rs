@@ -38,6 +38,7 @@ pub fn failure_scope(reason: FailureReason) -> FailureScope {
         | FailureReason::Locked
         | FailureReason::Identifier
         | FailureReason::LegalHold
+        | FailureReason::InProgress
         | FailureReason::StillThere => FailureScope::TargetOrSubject,
     }
 }

@@ -47,7 +47,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET m
                count(*) FILTER (WHERE s.state = 'waiting' AND s.settling) AS settling,
                count(*) FILTER (WHERE s.state = 'done') AS done,
                count(*) FILTER (WHERE s.state NOT IN ('done', 'parked')) AS active,
-               count(*) FILTER (WHERE s.state <> 'done' AND s.failures > 0 AND NOT s.settling) AS failing,
+               count(*) FILTER (WHERE s.state <> 'done' AND s.failures > 0 AND NOT s.settling
+                                AND s.last_failure <> 'in-progress') AS failing,
                count(*) FILTER (WHERE s.state <> 'done' AND s.failures > 0 AND NOT s.settling
                                 AND now() > s.deadline - 0.2 * (s.deadline - s.received_at)) AS at_risk,
                count(*) FILTER (WHERE s.state <> 'done' AND s.deadline < now()) AS overdue,

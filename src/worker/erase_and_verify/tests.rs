@@ -31,6 +31,8 @@ struct FakeConnector {
     loses_response: bool,
     /// The erasure reports success without deleting anything.
     erase_is_noop: bool,
+    /// Probes report remaining data as an erasure in progress.
+    is_asynchronous: bool,
     /// The erasure returns one result too few.
     drops_last_result: bool,
     /// Probes fail for lack of a privilege.
@@ -130,6 +132,9 @@ impl Connector for FakeConnector {
             }
             let present = self.present.lock().unwrap();
             let presence = |subject| {
+                if self.is_asynchronous && present.contains(id(subject)) {
+                    return Err(TargetError::new(FailureReason::InProgress, "started"));
+                }
                 Ok(if present.contains(id(subject)) {
                     Presence::Present
                 } else {
@@ -271,6 +276,34 @@ async fn data_that_reappears_twice_fails_only_that_step() {
     assert!(is_absent(&run.outcome.results[1]));
     assert_eq!(run.outcome.health, Some(TargetHealth::Healthy));
     assert_eq!(run.resurrections, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn erasure_in_progress_is_neither_a_reappearance_nor_a_target_failure() {
+    let mut connector = FakeConnector::with_subjects(&["a"]);
+    (connector.erase_is_noop, connector.is_asynchronous) = (true, true);
+    let run = run_batch(&connector, &[step("a")]).await;
+    assert!(
+        matches!(&run.outcome.results[0], ErasureResult::Failed(e) if e.reason == FailureReason::InProgress)
+    );
+    assert_ne!(run.outcome.health, Some(TargetHealth::Unhealthy));
+    assert_eq!(
+        (
+            run.resurrections,
+            connector.erase_calls.lock().unwrap().len()
+        ),
+        (0, 1)
+    );
+
+    // Data that is there at the second probe has come back.
+    connector.erase_is_noop = false;
+    let settling = ErasureStep {
+        awaits_second_probe: true,
+        ..step("a")
+    };
+    let run = run_batch(&connector, &[settling]).await;
+    assert!(is_absent(&run.outcome.results[0]));
+    assert_eq!(run.resurrections, 1);
 }
 
 #[tokio::test(start_paused = true)]

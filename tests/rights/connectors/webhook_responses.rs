@@ -260,6 +260,16 @@ async fn maps_results_to_subjects_by_id() {
     assert_eq!(presences[1], Ok(Presence::Present));
     let is_absent = |n: usize| matches!(presences[n], Ok(Presence::Absent { .. }));
     assert!(is_absent(0) && is_absent(2) && is_absent(3));
+
+    // The second data subject is still there, which is expected only after `started`.
+    for (state, expected) in [
+        (0, Ok(Presence::Present)),
+        (2, Err(FailureReason::InProgress)),
+    ] {
+        let evidence = vec![results[state].clone().unwrap(); subjects.len()];
+        let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
+        assert_eq!(presences[1].clone().map_err(|e| e.reason), expected);
+    }
 }
 
 /// The evidence states until when the service's backups may hold a subject's data.

@@ -272,6 +272,25 @@ async fn request_closes_only_when_done_in_all_current_targets() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erasure_in_progress_does_not_count_as_failing() {
+    with_timeout(async {
+        let targets = [target("a", &[REGION])];
+        let fixture = LedgerFixture::with_targets(&targets).await;
+        fixture.submit(&unique_deletion(false), &targets).await;
+        for (reason, failing) in [("in-progress", 0), ("refused", 1)] {
+            let retry = AttemptResult::Retry {
+                after: Duration::ZERO,
+                reason,
+                detail: "why".into(),
+            };
+            fixture.finish_next_step("a", retry).await;
+            assert_eq!(fixture.counts().await.steps[0].failing, failing, "{reason}");
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn moved_target_keeps_its_steps_and_failed_steps_can_be_retried() {
     with_timeout(async {
         let before_move = [target("a", &["there"])];
