@@ -87,7 +87,7 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Maximum number of data subjects per transaction. It limits the length of conditions, and how
 /// many others are affected when one data subject makes the transaction fail.
-const MAX_BATCH_SIZE: usize = 100;
+const MAX_BATCH_SIZE: usize = 256;
 
 /// The connector for one MySQL or MariaDB server.
 pub struct MySqlConnector {

@@ -14,7 +14,7 @@ use domicile_requests::identifier_variants::trim;
 
 /// Value lists are padded to one of these lengths, because each distinct length is another
 /// statement to prepare.
-const IN_LIST_SIZES: [usize; 4] = [1, 8, 64, 512];
+const IN_LIST_SIZES: [usize; 5] = [1, 8, 64, 256, 512];
 
 /// The type of a column, as far as it affects comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
