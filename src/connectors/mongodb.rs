@@ -37,16 +37,19 @@ mod sampling;
 mod validation;
 mod values;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
 use mongodb::bson;
 
 use self::client::{ClientCache, MongoClient, Topology};
 use self::collections::validate_collection;
 use self::count::ReadOptions;
+use self::erase::WriteResult;
 use self::queries::SubjectQuery;
 use self::validation::validate_rules;
 use domicile_api::rights_targets::{CollectionErasure, IdentifierRequirements};
@@ -64,6 +67,9 @@ use domicile_shared::target_error::TargetError;
 /// Minimum residue period if a secondary is unavailable or lagging. A longer `residueDays` takes
 /// precedence.
 const LAGGING_SECONDARY_RESIDUE_DAYS: u32 = 30;
+
+/// The number of rules whose commands may run at once.
+const MAX_CONCURRENT_RULES: usize = 2;
 
 /// The connector for one MongoDB database.
 pub struct MongoDbConnector {
@@ -157,6 +163,55 @@ impl MongoDbConnector {
         }
     }
 
+    /// Counts each data subject's documents for each rule, several rules at a time.
+    async fn count_by_rule(
+        &self,
+        client: &MongoClient,
+        states: &[&mut SubjectState],
+        options: &ReadOptions,
+    ) -> Result<Vec<Vec<u64>>, TargetError> {
+        let counts = Vec::from_iter(self.rules.iter().enumerate().map(
+            |(rule_index, rule)| async move {
+                client
+                    .count_documents(rule, &queries_for_rule(states, rule_index), options)
+                    .await
+            },
+        ));
+        stream::iter(counts)
+            .buffered(MAX_CONCURRENT_RULES)
+            .try_collect()
+            .await
+    }
+
+    /// Applies one collection's rules in order. Returns each rule's index, each data subject's
+    /// number of documents, and the result of the write.
+    async fn erase_collection(
+        &self,
+        client: &MongoClient,
+        collection: &str,
+        states: &[&mut SubjectState],
+        has_written: &AtomicBool,
+    ) -> Result<Vec<(usize, Vec<u64>, WriteResult)>, TargetError> {
+        let mut results = Vec::new();
+        for (rule_index, rule) in self.rules.iter().enumerate() {
+            if rule.collection != collection {
+                continue;
+            }
+            let queries = queries_for_rule(states, rule_index);
+            let counts = client
+                .count_documents(rule, &queries, &self.primary_read_options())
+                .await?;
+            has_written.store(true, Ordering::Relaxed);
+            // Write even if nothing matched. If the server is no longer the primary, the count may
+            // be stale, and the write then fails.
+            let result = client
+                .erase_batch(rule, &queries, counts.iter().sum(), &self.limits)
+                .await?;
+            results.push((rule_index, counts, result));
+        }
+        Ok(results)
+    }
+
     /// Applies each rule to the whole batch, and returns each data subject's evidence or error.
     async fn erase_subjects(
         &self,
@@ -166,21 +221,29 @@ impl MongoDbConnector {
         let mut states = self.subject_states(subjects);
         let mut active: Vec<&mut SubjectState> = states.iter_mut().flatten().collect();
         let (mut operation_time, mut erased_uncounted) = (None, false);
-        for (rule_index, rule) in self.rules.iter().enumerate() {
-            if active.is_empty() {
-                break;
-            }
-            let queries = queries_for_rule(&active, rule_index);
-            let counts = client
-                .count_documents(rule, &queries, &self.primary_read_options())
-                .await?;
-            let expected = counts.iter().sum();
-            // Write even if nothing matched. If the server is no longer the primary, the count may
-            // be stale, and the write then fails.
-            let erasing = client.erase_batch(rule, &queries, expected, &self.limits);
-            let result = erasing.await.map_err(TargetError::mark_maybe_applied)?;
+        let collections = BTreeSet::from_iter(
+            self.rules
+                .iter()
+                .map(|rule| &rule.collection)
+                .filter(|_| !active.is_empty()),
+        );
+        let has_written = AtomicBool::new(false);
+        let erasures = Vec::from_iter(
+            collections
+                .into_iter()
+                .map(|name| self.erase_collection(&client, name, &active, &has_written)),
+        );
+        let erased = stream::iter(erasures)
+            .buffer_unordered(MAX_CONCURRENT_RULES)
+            .try_concat();
+        let mut erased = erased.await.map_err(|error| TargetError {
+            maybe_applied: has_written.load(Ordering::Relaxed),
+            ..error
+        })?;
+        erased.sort_by_key(|(rule_index, ..)| *rule_index);
+        for (_, counts, result) in erased {
             operation_time = operation_time.max(result.operation_time);
-            erased_uncounted |= result.documents > expected;
+            erased_uncounted |= result.documents > counts.iter().sum();
             for (state, count) in active.iter_mut().zip(counts) {
                 state.counts.push(count);
             }
@@ -247,10 +310,8 @@ impl MongoDbConnector {
                 .filter(|_| !topology.sharded),
             ..self.primary_read_options()
         };
-        for (rule_index, rule) in self.rules.iter().enumerate() {
-            let counts = client
-                .count_documents(rule, &queries_for_rule(&active, rule_index), &options)
-                .await?;
+        let counts_by_rule = self.count_by_rule(&client, &active, &options).await?;
+        for counts in counts_by_rule {
             for (state, count) in active.iter_mut().zip(counts) {
                 state.counts.push(count);
             }

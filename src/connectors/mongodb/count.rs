@@ -20,6 +20,8 @@ use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_shared::target_error::TargetError;
 
+const ROWS_PER_RESPONSE: u32 = 10_000;
+
 /// Selects the member to read from, and how fresh its data must be.
 #[derive(Clone, Default)]
 pub struct ReadOptions {
@@ -99,6 +101,8 @@ impl MongoClient {
         let mut aggregation = collection
             .aggregate(pipeline)
             .collation(simple_collation())
+            // The default of 101 rows would cost a second round trip.
+            .batch_size(ROWS_PER_RESPONSE)
             .max_time(options.timeout * 4 / 5)
             .read_concern(ReadConcern::majority());
         if let Some(secondary) = &options.secondary {
