@@ -174,6 +174,7 @@ impl OpenSearchConnector {
         client: &OpenSearchClient,
         all_indices: &[ResolvedIndices],
         batch: &mut [BatchMember],
+        expects_documents: bool,
     ) -> Result<(), TargetError> {
         for (rule_index, (rule, indices)) in self.rules.iter().zip(all_indices).enumerate() {
             client.refresh(&rule.index).await?;
@@ -181,9 +182,15 @@ impl OpenSearchConnector {
                 .iter()
                 .filter_map(|p| Some(&p.queries.get(rule_index)?.filter))
                 .collect();
-            let counts = client
-                .count(&rule.index, &queries, None, indices.segment_replication)
-                .await?;
+            let (index, primary_only) = (&rule.index, indices.segment_replication);
+            let counts = match expects_documents {
+                true => {
+                    client
+                        .count_each(index, &queries, None, primary_only)
+                        .await?
+                }
+                false => client.count(index, &queries, None, primary_only).await?,
+            };
             for (member, count) in batch.iter_mut().zip(counts) {
                 member.counts.push(count);
             }
@@ -199,7 +206,7 @@ impl OpenSearchConnector {
         let client = self.client(&self.erase_client)?;
         let all_indices = self.resolve_indices(&client).await?;
         let (mut batch, failures) = self.prepare_batch(&all_indices, subjects);
-        self.count_documents(&client, &all_indices, &mut batch)
+        self.count_documents(&client, &all_indices, &mut batch, true)
             .await?;
         let rules = self.rules.iter().zip(&all_indices).enumerate();
         let (element_rules, document_rules): (Vec<_>, Vec<_>) =
@@ -267,7 +274,7 @@ impl OpenSearchConnector {
             }
         }
         let (mut batch, failures) = self.prepare_batch(&all_indices, subjects);
-        self.count_documents(&client, &all_indices, &mut batch)
+        self.count_documents(&client, &all_indices, &mut batch, false)
             .await?;
         let absent = self.probe_result_without_data(&all_indices);
         Ok(collect_results(batch, failures, |counts| {

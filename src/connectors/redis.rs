@@ -256,11 +256,16 @@ impl RedisConnector {
             .process_keys(&mut shards, &batch, KeyOperation::Count)
             .await?;
         confirm_shards(&mut shards).await?;
+        // Data subjects who were erased together, and had as many keys, have the same result.
+        let mut last = None;
         let presences = batch.iter().zip(counts).map(|(member, counts)| {
             if counts?.iter().any(|n| *n > 0) {
                 return Ok(Presence::Present);
             }
-            assess_erasure(&mut probed, erased.get(member.position), self.residue)
+            let erased = erased.get(member.position);
+            last.take_if(|(assessed, _)| *assessed != erased);
+            let assess = || (erased, assess_erasure(&mut probed, erased, self.residue));
+            last.get_or_insert_with(assess).1.clone()
         });
         let results = merge_results(failures, presences);
         for (shard, probed) in shards.iter_mut().zip(probed) {

@@ -324,10 +324,11 @@ impl IdentifierGuard {
         }
         // With `a:{id}:*` and `a:b:{id}`, the identifier `b` would match all keys of the second
         // template.
-        let (before, filled) = (surrounding.0, format!("{value}{}", surrounding.1));
+        let (before, after) = surrounding;
         let overlaps_other = self.prefixes.iter().any(|b| {
-            b.strip_prefix(before)
-                .is_some_and(|remainder| !remainder.is_empty() && filled.starts_with(remainder))
+            b.strip_prefix(before).is_some_and(|remainder| {
+                !remainder.is_empty() && [value, after].concat().starts_with(remainder)
+            })
         });
         if overlaps_other {
             return Err(TargetError::new(

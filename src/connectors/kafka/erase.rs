@@ -137,7 +137,7 @@ impl KafkaConnector {
                         let written = erasure_evidence.tombstones().unwrap_or_default();
                         let written = written.get(&topic.name).copied().unwrap_or(0);
                         let observed = rule_keys(subject_keys, rule_index)
-                            .map_or(0, |keys| live_flags(&key_states, keys).count());
+                            .map_or(0, |keys| live_flags(&key_states, topic, keys).count());
                         rule_keys(subject_keys, rule_index).is_some()
                             && u64::try_from(observed).unwrap_or(u64::MAX) < written
                     });
@@ -147,7 +147,7 @@ impl KafkaConnector {
             }
             for (present, subject_keys) in present.iter_mut().zip(&batch) {
                 *present |= rule_keys(subject_keys, rule_index)
-                    .is_some_and(|keys| live_flags(&key_states, keys).any(|live| live));
+                    .is_some_and(|keys| live_flags(&key_states, topic, keys).any(|live| live));
             }
         }
         release_client(&self.probe_client, client);
@@ -288,10 +288,13 @@ fn rule_keys(subject_keys: &SubjectKeys, rule_index: usize) -> Option<&BTreeSet<
 /// Yields, for each of `keys` in each partition that has it, whether its latest record has a value.
 fn live_flags<'l>(
     key_states: &'l KeyStates,
+    topic: &'l TopicMetadata,
     keys: &'l BTreeSet<Bytes>,
 ) -> impl Iterator<Item = bool> + 'l {
-    let matching = key_states.iter().filter(|((_, key), _)| keys.contains(key));
-    matching.map(|(_, state)| state.is_live())
+    let places = keys
+        .iter()
+        .flat_map(|key| (0..topic.leaders.len()).map(|partition| (partition, key.clone())));
+    places.filter_map(|place| Some(key_states.get(&place)?.is_live()))
 }
 
 #[cfg(test)]

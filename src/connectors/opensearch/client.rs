@@ -233,9 +233,6 @@ impl OpenSearchClient {
         only: Option<&Value>,
         primary_only: bool,
     ) -> Result<Vec<u64>, TargetError> {
-        if queries.is_empty() {
-            return Ok(Vec::new());
-        }
         // After an erasure nothing matches, which one query shows at a fraction of the cost.
         if let Some(union) = merge_terms(queries).filter(|_| queries.len() > MAX_SEPARATE_COUNTS)
             && self
@@ -248,13 +245,17 @@ impl OpenSearchClient {
         self.count_each(index, queries, only, primary_only).await
     }
 
-    async fn count_each(
+    /// Like [`Self::count`], but faster if documents are expected.
+    pub async fn count_each(
         &self,
         index: &str,
         queries: &[&Value],
         only: Option<&Value>,
         primary_only: bool,
     ) -> Result<Vec<u64>, TargetError> {
+        if queries.is_empty() {
+            return Ok(Vec::new());
+        }
         let aggregations = json!({"people": {"filters": {"filters": queries}}});
         let response = self
             .aggregate(index, aggregations, only, primary_only)

@@ -45,12 +45,12 @@ pub enum KeyOperation {
 pub type KeyCounts = Vec<Result<Vec<u64>, TargetError>>;
 
 /// Keys of one data subject and one template, which are sent in one command.
-struct KeyGroup {
+struct KeyGroup<'k> {
     /// Index of the data subject in the [`KeyCounts`].
     owner: usize,
     /// Index of the template.
     template: usize,
-    keys: Vec<Vec<u8>>,
+    keys: Vec<&'k [u8]>,
 }
 
 /// One full scan of the keyspace.
@@ -93,7 +93,7 @@ impl RedisConnector {
                     Some(key) => exact_keys.push(KeyGroup {
                         owner,
                         template: *template,
-                        keys: vec![key.to_vec()],
+                        keys: vec![key],
                     }),
                     None => wildcard_patterns
                         .entry(*template)
@@ -153,13 +153,13 @@ impl RedisConnector {
         let mut cursor = 0_u64;
         loop {
             let (next, keys) = scan_page(connection, &scan.glob, cursor).await?;
-            let mut keys_by_owner: BTreeMap<usize, Vec<Vec<u8>>> = BTreeMap::new();
-            for key in keys {
-                for owner in scan.index.owners(&key) {
+            let mut keys_by_owner: BTreeMap<usize, Vec<&[u8]>> = BTreeMap::new();
+            for key in keys.iter().map(Vec::as_slice) {
+                for owner in scan.index.owners(key) {
                     let keys = keys_by_owner.entry(owner).or_default();
                     // Two spellings of an identifier may match the same key.
                     if keys.last() != Some(&key) {
-                        keys.push(key.clone());
+                        keys.push(key);
                     }
                 }
             }
@@ -195,7 +195,7 @@ impl RedisConnector {
     async fn apply_operation(
         &self,
         connection: &mut Connection,
-        key_groups: &[KeyGroup],
+        key_groups: &[KeyGroup<'_>],
         operation: KeyOperation,
         counts: &mut KeyCounts,
     ) -> Result<(), TargetError> {
@@ -210,7 +210,7 @@ impl RedisConnector {
             for group in chunk {
                 let command = pipeline.cmd(command);
                 for key in &group.keys {
-                    command.arg(key.as_slice());
+                    command.arg(*key);
                 }
             }
             let replies: RedisResult<Vec<RedisResult<u64>>> =
@@ -239,12 +239,12 @@ impl RedisConnector {
 /// `false`, because the rejection may apply to only some keys.
 async fn none_exist(
     connection: &mut Connection,
-    key_groups: &[KeyGroup],
+    key_groups: &[KeyGroup<'_>],
 ) -> Result<bool, TargetError> {
     for chunk in key_groups.chunks(MAX_BATCH_SIZE) {
         let mut exists = redis::cmd("EXISTS");
         for key in chunk.iter().flat_map(|group| &group.keys) {
-            exists.arg(key.as_slice());
+            exists.arg(*key);
         }
         let reply: RedisResult<u64> = exists.query_async(&mut connection.multiplexed).await;
         match reply {

@@ -143,13 +143,15 @@ impl PostgreSqlConnector {
             }
         }
         let action = "read the primary's WAL position";
-        let server_state = self.await_query(client.query_typed_one(wal.server_state, &[]), action);
-        let server_state = server_state.await?;
-        self.await_query(
-            client.batch_execute("COMMIT"),
-            "commit the read-back transaction",
-        )
-        .await?;
+        // Pipelined in this order.
+        let ended = async {
+            let (state, committed) = futures::join!(
+                client.query_typed_one(wal.server_state, &[]),
+                client.batch_execute("COMMIT")
+            );
+            state.and_then(|state| committed.map(|()| state))
+        };
+        let server_state = self.await_query(ended, action).await?;
         let to_error = |e| ConnectorError::from_postgres(&e, action);
         let is_standby: bool = server_state.try_get(0).map_err(to_error)?;
         let next_xid: &str = server_state.try_get(7).map_err(to_error)?;
