@@ -229,13 +229,13 @@ pub struct PrivacyDataStoreSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_account: Option<ServiceAccountSettings>,
 
-    /// Tolerations for the instance pods. They never override the residency policy.
+    /// Tolerations for the instance, pooler and restore test pods. They never override the residency policy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub tolerations: Vec<Toleration>,
 
-    /// Name of the PriorityClass for the instance pods, which determines their scheduling and preemption priority.
+    /// Name of the PriorityClass for the instance, pooler and restore test pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub priority_class_name: Option<String>,

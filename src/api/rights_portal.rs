@@ -41,8 +41,8 @@ pub struct PortalSpec {
     #[x_kube(validation = Rule::new("self.all(r, r.matches('^[0-9a-fA-F:.]+/[0-9]+$'))").message("an entry is not a CIDR range: write it like 10.0.0.0/8, or 10.1.2.3/32 for one address"))]
     pub trusted_proxies: Vec<String>,
 
-    /// Kinds of request that start without approval by staff: `deletion` or `access`. A verified mailbox is then the only proof of the
-    /// requester's identity. Staff still release each export.
+    /// Kinds of request that start without approval by staff. Only `deletion` and `access` are accepted here. A verified mailbox is
+    /// then the only proof of the requester's identity. Staff still release each export.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 4))]
     #[x_kube(merge_strategy = ListMerge::Set)]

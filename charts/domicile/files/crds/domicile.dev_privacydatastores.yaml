@@ -1145,9 +1145,7 @@ spec:
                     'log_min_duration_statement', 'log_statement', 'log_statement_sample_rate',
                     'log_transaction_sample_rate'] || k.startsWith('auto_explain.'))))
               priorityClassName:
-                description: >-
-                  Name of the PriorityClass for the instance pods, which determines their
-                  scheduling and preemption priority.
+                description: Name of the PriorityClass for the instance, pooler and restore test pods.
                 maxLength: 253
                 minLength: 1
                 type: string
@@ -1597,7 +1595,9 @@ spec:
                   message: "growTo must not be less than size: increase growTo, or remove it"
                   rule: "!has(self.growTo) || !isQuantity(string(self.size)) || !isQuantity(string(self.growTo)) || quantity(string(self.growTo)).compareTo(quantity(string(self.size))) >= 0"
               tolerations:
-                description: Tolerations for the instance pods. They never override the residency policy.
+                description: >-
+                  Tolerations for the instance, pooler and restore test pods. They never override
+                  the residency policy.
                 items:
                   description: >-
                     A toleration that allows pods to be scheduled on nodes with a matching taint,

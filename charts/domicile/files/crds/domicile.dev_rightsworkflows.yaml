@@ -1099,7 +1099,10 @@ spec:
                   pages, and staff deliver exports themselves.
                 properties:
                   autoApprove:
-                    description: "Kinds of request that start without approval by staff: `deletion` or `access`. A verified mailbox is then the only proof of the requester's identity. Staff still release each export."
+                    description: >-
+                      Kinds of request that start without approval by staff. Only `deletion` and
+                      `access` are accepted here. A verified mailbox is then the only proof of the
+                      requester's identity. Staff still release each export.
                     items:
                       description: Kind of privacy request.
                       enum:
