@@ -315,8 +315,9 @@ spec:
                 has(self.spike) == has(oldSelf.spike) && (!has(self.spike) || self.spike == oldSelf.spike))
             - message: "a drill without a schedule runs only once, so its spec.fault, spec.load, spec.expect, spec.workflowRef and spec.spike cannot be changed: create a new FailoverDrill"
               rule: >-
-                has(self.schedule) || (self.fault == oldSelf.fault && self.load == oldSelf.load
-                && self.expect == oldSelf.expect)
+                has(self.schedule) || ((self.fault == oldSelf.fault || (self.fault.type in
+                ['Switchover', 'HandOver'] && oldSelf.fault.type in ['Switchover', 'HandOver'])) &&
+                self.load == oldSelf.load && self.expect == oldSelf.expect)
           status:
             description: >-
               Progress and result of the drill. For a scheduled drill, it describes the

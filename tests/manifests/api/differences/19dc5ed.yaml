@@ -96,3 +96,5 @@ The rule replaces one that also rejected hyphens, or statement logging despite a
 - "rightsworkflows: v1alpha1.spec: rule is new or changed: !has(self.portal) || has(self.mail)"
 The rule also accepts the alias NoPersonalData, and everything that it accepted before:
 - "rightsworkflows: v1alpha1.spec.acceptedOmissions[]: rule is new or changed: self.reason in ['NoPersonalData', 'NobodyInIt'] || has(self.because)"
+The rule also accepts a change between HandOver and its alias, and everything that it accepted before:
+- "failoverdrills: v1alpha1.spec: rule is new or changed: has(self.schedule) || ((self.fault == oldSelf.fault || (self.fault.type in ['Switchover', 'HandOver'] && oldSelf.fault.type in ['Switchover', 'HandOver'])) && self.load == oldSelf.load && self.expect == oldSelf.expect)"

@@ -76,6 +76,14 @@ fn unscheduled_drill_is_immutable_except_for_suspend() {
         errors.len() == 1 && errors[0].contains("a drill without a schedule runs only once"),
         "{errors:#?}"
     );
+    let [old, new] = ["HandOver", "Switchover"].map(|name| {
+        with_field(
+            MINIMAL_FAILOVER_DRILL,
+            "/spec/fault",
+            &json!({"type": name}),
+        )
+    });
+    assert_eq!(validation_errors(&new, Some(&old)), Vec::<String>::new());
     // The drill can still be suspended.
     let old = with_field(MINIMAL_FAILOVER_DRILL, "/spec/suspend", &json!(false));
     let new = with_field(MINIMAL_FAILOVER_DRILL, "/spec/suspend", &json!(true));
