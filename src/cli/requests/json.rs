@@ -145,6 +145,7 @@ fn step_json(step: &Step) -> Value {
         "lastFailure": step.last_failure.as_ref().filter(|_| step.outcome.is_none()).map(|reason| {
             json!({ "reason": reason, "detail": step.detail })
         }),
+        "heldUp": step.held_up,
         "evidence": step.evidence,
         "omissions": step.omissions,
         "possibleSecrets": step.possible_secrets,

@@ -142,7 +142,7 @@ pub(super) fn format_acceptance(accepted: &Acceptance) -> String {
     }
 }
 
-/// Describes the outcome of a step, or its state and last failure if it has not finished.
+/// Describes the outcome of a step, or its state and what delays it if it has not finished.
 /// `until` is the time by which the erased data is also gone from files, replicas and backups.
 fn describe_step(step: &Step) -> String {
     match (&step.outcome, &step.last_failure) {
@@ -157,6 +157,9 @@ fn describe_step(step: &Step) -> String {
                 .into_iter()
                 .flatten()
                 .collect()
+        }
+        (None, _) if let Some(blocker) = &step.held_up => {
+            format!("{}: {}: {}", step.state, blocker.reason, blocker.detail)
         }
         (None, Some(reason)) => {
             let detail = step.detail.as_deref().unwrap_or("no details available");

@@ -262,6 +262,8 @@ fn shows_request_with_evidence() {
             { "target": "mails", "regions": ["us-west"], "state": "waiting", "attempts": 2, "failures": 2,
               "lastFailure": "refused", "detail": "the stream\nis sealed" },
             { "target": "sessions", "regions": ["us-west"], "state": "ready", "attempts": 0, "failures": 0 },
+            { "target": "search", "regions": ["us-west"], "state": "ready", "attempts": 0, "failures": 0,
+              "heldUp": { "reason": "holds-missing", "detail": "erasures are suspended" } },
         ],
     });
     let request: Request = serde_json::from_value(request).unwrap();
@@ -276,6 +278,7 @@ fn shows_request_with_evidence() {
         document["steps"][2]["lastFailure"],
         json!({ "reason": "refused", "detail": "the stream\nis sealed" })
     );
+    assert_eq!(document["steps"][4]["heldUp"]["reason"], "holds-missing");
     assert!(document.get("channel").is_none(), "{document}");
     let text = request_details::render(&request, now());
     assert_eq!(
@@ -299,6 +302,8 @@ fn shows_request_with_evidence() {
   mails              waiting: refused: the stream is sealed
 
   sessions           ready
+
+  search             ready: holds-missing: erasures are suspended
 "
     );
 }
