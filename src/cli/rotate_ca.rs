@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
+use anyhow::{bail, ensure};
 use kube::{Api, Client};
 
 use super::ClusterArgs;
@@ -55,6 +55,14 @@ pub struct RotateCaArgs {
     pub grace_period: String,
 }
 
+pub(crate) fn check_grace_period(value: &str) -> anyhow::Result<()> {
+    ensure!(
+        parse_grace_period(value).is_ok(),
+        "--grace-period must be a duration between 0s and 720h, for example 10m"
+    );
+    Ok(())
+}
+
 /// Requests a CA rotation and waits until the operator has started it.
 pub async fn run(
     client: Client,
@@ -62,7 +70,7 @@ pub async fn run(
     name: &str,
     args: RotateCaArgs,
 ) -> anyhow::Result<String> {
-    parse_grace_period(&args.grace_period).map_err(|error| anyhow!("--grace-period: {error}"))?;
+    check_grace_period(&args.grace_period)?;
     let store = get_store(&client, namespace, name).await?;
     if let Some((reason, message)) = certified_condition(&store)
         && reason == reasons::ROTATING
@@ -106,7 +114,7 @@ pub async fn run(
             let condition = store?.as_ref().and_then(certified_condition);
             let message = condition.map(|(_, message)| message).unwrap_or_default();
             Ok(format!(
-                "CA rotation started: {message}\nTo follow its progress, check the Certified condition in `kubectl domicile status \
+                "{message}\nTo follow its progress, check the Certified condition in `kubectl domicile status \
                  {name}`\n"
             ))
         }

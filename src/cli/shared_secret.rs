@@ -18,7 +18,6 @@ use super::output::print_text;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_operator::common::certificates::{self, CertKeyPair, keys};
 use domicile_operator::store::app_secret;
-use domicile_operator::store::ca_rotation::grace_period::parse_grace_period;
 use domicile_operator::store::shared_secret::{
     APP_PASSWORD_KEY, GRACE_PERIOD_KEY, SEED_KEY, inspect, new_seed, next_ca, role_password_key,
 };
@@ -58,10 +57,7 @@ impl SharedSecretCommand {
 
     async fn render_rotation(&self, client: Client, namespace: &str) -> anyhow::Result<String> {
         let (name, now) = (&self.store, Timestamp::now());
-        ensure!(
-            parse_grace_period(&self.grace_period).is_ok(),
-            "--grace-period must be a duration between 0s and 720h, for example 10m"
-        );
+        super::rotate_ca::check_grace_period(&self.grace_period)?;
         let store = get_store(&client, namespace, name).await?;
         let reference = store.spec.shared_secret_ref.with_context(|| {
             format!("store {name} has no spec.sharedSecretRef: rotate its CA with `kubectl domicile rotate-ca {name}`")
