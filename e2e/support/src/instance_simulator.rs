@@ -148,13 +148,15 @@ fn elect_primary<'a>(
         id.split('/').next()?,
         status["configuration"]["term"].as_i64()?,
     );
-    let candidates: Vec<&str> = items(&status["instances"])
-        .filter(|entry| entry["mayBePrimary"] == true && entry["leaving"] != true)
+    let remaining = || items(&status["instances"]).filter(|entry| entry["leaving"] != true);
+    // As in a real instance, an unset `mayBePrimary` keeps the current eligibility.
+    let keeps_role = running.get(current).is_some_and(|running| running == id)
+        && remaining().any(|entry| entry["name"] == current && entry["mayBePrimary"] != false);
+    let candidates = remaining()
+        .filter(|entry| entry["mayBePrimary"] == true)
         .map(instance_name)
-        .filter(|name| running.contains_key(name))
-        .collect();
-    let keeps_role = candidates.contains(&current) && running[current] == id;
-    match candidates.into_iter().filter(|name| *name != current).min() {
+        .filter(|name| running.contains_key(name) && *name != current);
+    match candidates.min() {
         Some(successor) if !keeps_role => Some((successor, term + 1)),
         _ => Some((current, term)),
     }
@@ -209,4 +211,29 @@ fn items(array: &Value) -> impl Iterator<Item = &Value> {
 
 fn instance_name(entry: &Value) -> &str {
     entry["name"].as_str().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keeps_the_primary_until_the_operator_bars_it() {
+        let running = BTreeMap::from([("db-1", "db-1/a".into()), ("db-2", "db-2/b".into())]);
+        for (may_be_primary, expected) in [
+            (json!(true), ("db-1", 2)),
+            // The operator can see the standby's node before the primary's.
+            (Value::Null, ("db-1", 2)),
+            (json!(false), ("db-2", 3)),
+        ] {
+            let status = json!({
+                "configuration": { "primary": "db-1/a", "term": 2 },
+                "instances": [
+                    { "name": "db-1", "mayBePrimary": may_be_primary },
+                    { "name": "db-2", "mayBePrimary": true },
+                ],
+            });
+            assert_eq!(elect_primary(&status, &running), Some(expected), "{status}");
+        }
+    }
 }
