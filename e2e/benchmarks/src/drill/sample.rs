@@ -13,7 +13,7 @@ const MAX_OVERRUN_SECONDS: f64 = 1.0;
 /// How much a drill's write downtime may differ from the failover benchmark's.
 const MAX_DOWNTIME_DIFFERENCE_SECONDS: f64 = 0.5;
 /// The factor by which a spike may slow down the submission of regular requests.
-const MAX_SLOWDOWN: f64 = 3.0;
+const MAX_SLOWDOWN: f64 = 2.0;
 /// The longest write downtime during a spike.
 const MAX_SPIKE_GAP_SECONDS: f64 = 4.0;
 
@@ -348,5 +348,7 @@ mod tests {
         let goals = check_goals(&samples_by_case).unwrap();
         assert!(goals[0].starts_with("ok    frozen"), "{goals:?}");
         assert!(goals[2].starts_with("ABOVE zone"), "{goals:?}");
+        let is_missed_ratio = |goal: &String| goal.starts_with("ABOVE filing/ratio");
+        assert!(goals.iter().any(is_missed_ratio), "{goals:?}");
     }
 }
