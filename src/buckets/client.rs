@@ -152,8 +152,7 @@ impl ObjectStoreClient {
         object: &str,
     ) -> Result<Option<(Vec<u8>, String)>, BucketError> {
         let request = dispatch!(self, bucket => bucket.get_request(object, None))?;
-        // A witness vote has no time to wait for a busy object store.
-        let Some(response) = if_found(self.transport().send(&request.at_most_once()).await)? else {
+        let Some(response) = if_found(self.transport().send_promptly(request).await)? else {
             return Ok(None);
         };
         let header = match self.backend {
@@ -215,8 +214,7 @@ impl ObjectStoreClient {
             Backend::Gcs(_) => request.query("ifGenerationMatch", etag.unwrap_or("0")),
             Backend::S3(_) | Backend::Azure(_) => request.if_match(etag),
         };
-        // Repeating a write that was applied would report a conflict with itself.
-        match self.transport().send(&request.at_most_once()).await {
+        match self.transport().send_promptly(request).await {
             Ok(_) => Ok(true),
             Err(error) if error.kind == ErrorKind::Conflict => Ok(false),
             // S3 vendors report a concurrent write with this status and various codes.

@@ -93,6 +93,13 @@ impl BucketError {
         self.kind == ErrorKind::NotFound
     }
 
+    /// Whether the connection closed before a response had arrived.
+    pub(crate) fn is_connection_lost(&self) -> bool {
+        self.status.is_none()
+            && self.failure.reason == FailureReason::Unreachable
+            && self.failure.maybe_applied
+    }
+
     pub fn is_refused(&self) -> bool {
         self.failure.reason == FailureReason::Refused
     }

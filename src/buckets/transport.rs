@@ -90,14 +90,6 @@ impl Request {
             None => self.header("if-none-match", "*"),
         }
     }
-
-    /// Repeats the request only after a response that proves that it was not applied.
-    pub fn at_most_once(self) -> Self {
-        Self {
-            retries_when_busy: false,
-            ..self
-        }
-    }
 }
 
 pub fn md5_base64(bytes: &[u8]) -> String {
@@ -171,6 +163,26 @@ impl Transport {
     /// Returns the response if it has a success status.
     pub async fn send(&self, request: &Request) -> Result<BufferedResponse, BucketError> {
         self.send_and_parse(request, Ok).await
+    }
+
+    /// Sends a read or a conditional write for a witness vote, which has no time to wait for a busy
+    /// object store.
+    ///
+    /// MinIO closes the connection after it rejects a write, and the next request may already be
+    /// using it. A request is therefore repeated once if its connection is lost. Only a success
+    /// counts then, because a write that was applied would conflict with itself.
+    pub async fn send_promptly(
+        &self,
+        mut request: Request,
+    ) -> Result<BufferedResponse, BucketError> {
+        request.retries_when_busy = false;
+        match self.send(&request).await {
+            Err(lost) if lost.is_connection_lost() => match self.send(&request).await {
+                Err(error) if request.method == Method::GET => Err(error),
+                repeated => repeated.map_err(|_| lost),
+            },
+            result => result,
+        }
     }
 
     /// Like [`Self::send`], but also retries the errors that `parse` finds in a response.

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use axum::http::Method;
 use axum::response::Response;
+use domicile::api::object_storage::ObjectStore;
 use domicile::api::secrets::files;
 use domicile::backup::bucket::BackupBucket;
 use domicile::backup::mounted_secret::BucketCredentials;
@@ -12,6 +13,8 @@ use domicile_test_support::cloud_storage::exchange::{
 };
 use domicile_test_support::cloud_storage::{Cloud, CloudServices};
 use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
 
 use super::object_layout::BUCKET;
 use super::storage_model::open_backups;
@@ -101,6 +104,60 @@ async fn conditional_write_is_repeated_only_if_it_was_not_applied() {
             }
         })
         .await;
+}
+
+/// Opens a bucket whose server takes one request per connection, and responds with each status in
+/// turn. For `None`, it closes the connection instead. Every write must have the body `x`.
+async fn open_scripted(statuses: Vec<Option<u16>>) -> BackupBucket {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        for status in statuses {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            let mut request = Vec::new();
+            while !(request.ends_with(b"\r\n\r\nx")
+                || request.starts_with(b"GET") && request.ends_with(b"\r\n\r\n"))
+            {
+                request.push(socket.read_u8().await.unwrap());
+            }
+            if let Some(status) = status {
+                let headers = "etag: \"1\"\r\ncontent-length: 0\r\nconnection: close";
+                let response = format!("HTTP/1.1 {status} \r\n{headers}\r\n\r\n");
+                socket.write_all(response.as_bytes()).await.unwrap();
+            }
+        }
+    });
+    let config = ObjectStore {
+        bucket: BUCKET.into(),
+        endpoint: Some(endpoint),
+        signing_region: "us-west-2".into(),
+        ..ObjectStore::default()
+    };
+    let credentials = BucketCredentials::from_access_key("key", "secret");
+    open_backups(config, &credentials)
+}
+
+#[tokio::test]
+async fn witness_requests_are_repeated_once_after_a_lost_connection() {
+    for (statuses, is_written) in [
+        (vec![None, Some(200)], Some(true)),
+        (vec![Some(412)], Some(false)),
+        // The first attempt may be the writer that came first.
+        (vec![None, Some(412)], None),
+        (vec![None, None, Some(200)], None),
+    ] {
+        let bucket = open_scripted(statuses.clone()).await;
+        let result = bucket.compare_and_swap("vote", None, "x").await;
+        let expected = is_written.ok_or(true);
+        assert_eq!(
+            result.map_err(|e| e.maybe_applied),
+            expected,
+            "{statuses:?}"
+        );
+    }
+    let bucket = open_scripted(vec![None, Some(200)]).await;
+    let found = Some((Vec::new(), "\"1\"".to_owned()));
+    assert_eq!(bucket.get_with_etag("vote").await, Ok(found));
 }
 
 #[tokio::test]
