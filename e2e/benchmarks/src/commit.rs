@@ -13,6 +13,7 @@ mod baseline;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use k8s_openapi::api::core::v1::Pod;
 
 use baseline::BaselinePair;
 use domicile_test_support::bench_results::{BenchResult, publish};
@@ -111,11 +112,17 @@ async fn measure(scope: &TestNamespace, options: CommitBenchOptions) -> Result<V
     let settings = scope
         .sql(&primary.name, "postgres", baseline::CONFIGURED_SETTINGS_SQL)
         .await?;
+    let pod = scope.api::<Pod>().get(&primary.name).await?;
+    let resources = pod
+        .spec
+        .and_then(|spec| spec.containers.into_iter().next()?.resources)
+        .context("the primary's pod has no resource requests")?;
     let pair = BaselinePair {
         scope,
         primary_node: &primary.node,
         standby_node: &standby.node,
         settings: &settings,
+        resources: &resources,
     };
     pair.start().await?;
     let manual = Setup {

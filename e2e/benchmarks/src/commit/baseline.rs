@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace, wait_for};
 use domicile_testbed::provisioner::CLASS;
 use domicile_testbed::run::wait_until;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use rcgen::generate_simple_self_signed;
 use serde_json::{Value, json};
 
@@ -46,6 +46,8 @@ pub struct BaselinePair<'a> {
     pub standby_node: &'a str,
     /// Lines for `postgresql.conf`.
     pub settings: &'a str,
+    /// Those of the store's container, because the CPU request determines a pod's share of the CPUs.
+    pub resources: &'a ResourceRequirements,
 }
 
 impl BaselinePair<'_> {
@@ -147,7 +149,13 @@ impl BaselinePair<'_> {
              exec postgres -D {PGDATA} -c config_file=/etc/by-hand/postgresql.conf {options}"
         );
         self.scope
-            .apply(&pod_manifest(namespace, name, node, &script))
+            .apply(&pod_manifest(
+                namespace,
+                name,
+                node,
+                &script,
+                self.resources,
+            ))
             .await?;
         let running = wait_for(self.scope.api::<Pod>(), name, |pod| {
             pod.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Running")
@@ -159,7 +167,13 @@ impl BaselinePair<'_> {
     }
 }
 
-fn pod_manifest(namespace: &str, name: &str, node: &str, script: &str) -> Value {
+fn pod_manifest(
+    namespace: &str,
+    name: &str,
+    node: &str,
+    script: &str,
+    resources: &ResourceRequirements,
+) -> Value {
     let memory = || json!({ "medium": "Memory" });
     json!({
         "apiVersion": "v1", "kind": "Pod",
@@ -174,7 +188,7 @@ fn pod_manifest(namespace: &str, name: &str, node: &str, script: &str) -> Value 
             "containers": [{
                 "name": "postgres", "image": IMAGE, "imagePullPolicy": "IfNotPresent",
                 "command": ["sh", "-ec", script],
-                "resources": { "requests": { "cpu": "10m", "memory": "64Mi" } },
+                "resources": resources,
                 "securityContext": { "allowPrivilegeEscalation": false, "capabilities": { "drop": ["ALL"] } },
                 "volumeMounts": [
                     { "name": "data", "mountPath": "/var/lib/by-hand" },
