@@ -409,9 +409,12 @@ async fn bench_create(runs: usize) -> Result<()> {
             let stores: Vec<String> = (1..=count).map(|n| format!("store{n}")).collect();
             let start = Instant::now();
             for store in &stores {
-                scope
-                    .apply(&scope.store_manifest(store, &[("us-west", 2), ("us-east", 1)], |_| {}))
-                    .await?;
+                let regions = [("us-west", 2), ("us-east", 1)];
+                let manifest = scope.store_manifest(store, &regions, |store| {
+                    // A node with two cores must fit one instance of every store.
+                    store["spec"]["resources"]["requests"]["cpu"] = "100m".into();
+                });
+                scope.apply(&manifest).await?;
             }
             let ready_seconds = try_join_all(stores.iter().map(|store| async {
                 scope
