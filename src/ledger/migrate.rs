@@ -90,6 +90,7 @@ const MIGRATIONS: &[Migration] = &[
     (54, "portal", include_str!("migrations/0054_portal.sql")),
     (55, "release_links", include_str!("migrations/0055_release_links.sql")),
     (56, "erasures_in_progress", ""),
+    (57, "safe_defaults", ""),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.
