@@ -12,31 +12,19 @@ use crate::failover_drill::{DrillMeasured, RequestsMeasured};
 
 /// Port on which the client accepts commands. It uses mutual TLS with the run's certificate.
 pub const CONTROL_PORT: u16 = 8443;
-/// Former name of [`CONTROL_PORT`].
-#[deprecated(note = "renamed to `CONTROL_PORT`")]
-pub const ORDERS_PORT: u16 = CONTROL_PORT;
 /// Path that returns the client's [`Progress`]. Requests to it have no side effects.
 pub const STATUS: &str = "/status";
 /// Path that returns one [`Second`] for each second since the load started, for at most an hour.
 pub const TIME_SERIES: &str = "/course";
-/// Former name of [`TIME_SERIES`].
-#[deprecated(note = "renamed to `TIME_SERIES`")]
-pub const COURSE: &str = TIME_SERIES;
 /// Path to which the operator posts heartbeats while the load should continue. After
 /// [`HEARTBEAT_TIMEOUT_SECONDS`] without a heartbeat, the client permanently stops committing.
 pub const HEARTBEAT: &str = "/go-on";
-/// Former name of [`HEARTBEAT`].
-#[deprecated(note = "renamed to `HEARTBEAT`")]
-pub const GO_ON: &str = HEARTBEAT;
 /// Path to which the operator posts after the fault has ended. The client stops the load and
 /// verifies the acknowledged commits.
 pub const CHECK: &str = "/check";
 /// Maximum interval between two posts to [`HEARTBEAT`]. It exceeds the scheduling delays of a busy
 /// node.
 pub const HEARTBEAT_TIMEOUT_SECONDS: u64 = 5;
-/// Former name of [`HEARTBEAT_TIMEOUT_SECONDS`].
-#[deprecated(note = "renamed to `HEARTBEAT_TIMEOUT_SECONDS`")]
-pub const SILENCE_SECONDS: u64 = HEARTBEAT_TIMEOUT_SECONDS;
 
 /// Phase of the drill client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

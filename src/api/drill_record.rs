@@ -136,7 +136,3 @@ pub struct InstanceLocation {
     /// Whether the instance was ready.
     pub ready: bool,
 }
-
-/// Former name of [`InstanceLocation`].
-#[deprecated(note = "renamed to `InstanceLocation`")]
-pub type CopyPlace = InstanceLocation;

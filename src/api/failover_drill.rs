@@ -188,13 +188,6 @@ impl DrillFault {
             | FaultKind::ClusterLost => Some(std::time::Duration::from_secs(seconds)),
         }
     }
-
-    /// Former name of [`Self::duration`].
-    #[deprecated(note = "renamed to `duration`")]
-    #[must_use]
-    pub fn lasts(&self) -> Option<std::time::Duration> {
-        self.duration()
-    }
 }
 
 /// Type of fault that a drill injects.

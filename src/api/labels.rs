@@ -82,9 +82,6 @@ pub const TOLERATED_SINCE: &str = "domicile.dev/tolerated-since";
 pub const STOP_OUTSIDE: &str = "domicile.dev/stop-outside";
 /// On a store: pauses reconciliation while set to `"true"`.
 pub const PAUSE_RECONCILIATION: &str = "domicile.dev/pause";
-/// Former name of [`PAUSE_RECONCILIATION`].
-#[deprecated(note = "renamed to `PAUSE_RECONCILIATION`")]
-pub const PAUSE: &str = PAUSE_RECONCILIATION;
 /// On a store: while set to `"true"`, the PodDisruptionBudget allows one eviction without waiting
 /// for a temporary standby or for the turn of the local Kubernetes cluster. The eviction can block
 /// writes until the instance is back.

@@ -72,9 +72,3 @@ pub use rights_workflow::{RightsWorkflow, RightsWorkflowSpec, RightsWorkflowStat
 pub const GROUP: &str = "domicile.dev";
 /// API version that is served and stored.
 pub const VERSION: &str = "v1alpha1";
-
-/// Former name of [`suspension`].
-#[deprecated(note = "renamed to `suspension`")]
-pub mod stand_still {
-    pub use crate::suspension::*;
-}

@@ -151,9 +151,6 @@ pub fn witness(store: &str) -> String {
 /// UID prefix of a witness that is stored in a bucket. A witness in a ConfigMap has a UID from the
 /// API server.
 pub const BUCKET_WITNESS_UID_PREFIX: &str = "bucket-";
-/// Former name of [`BUCKET_WITNESS_UID_PREFIX`].
-#[deprecated(note = "renamed to `BUCKET_WITNESS_UID_PREFIX`")]
-pub const IN_BUCKET: &str = BUCKET_WITNESS_UID_PREFIX;
 
 /// Data key in the witness ConfigMap. Only the instances interpret its value.
 pub const WITNESS_KEY: &str = "register";

@@ -203,9 +203,6 @@ pub const LOGGING_LIBRARIES: [&str; 2] = ["auto_explain", "pgaudit"];
 /// Validation message for [`logging_rule`].
 pub const LOGGING_LIBRARIES_MESSAGE: &str = "pgaudit, auto_explain and parameters such as log_statement write SQL statements, which can contain \
     personal data, to the logs: set spec.postgres.personalDataInLogs to Acknowledged, or remove them and use `kubectl domicile slow`";
-/// Former name of [`LOGGING_LIBRARIES_MESSAGE`].
-#[deprecated(note = "renamed to `LOGGING_LIBRARIES_MESSAGE`")]
-pub const LOGGED: &str = LOGGING_LIBRARIES_MESSAGE;
 
 /// Returns the CEL rule that rejects the [`LOGGING_LIBRARIES`].
 #[must_use]

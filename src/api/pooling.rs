@@ -88,7 +88,3 @@ pub struct PrimaryStatus {
     /// Whether a switchover is imminent, so that a transaction that starts now would be aborted.
     pub leaves: bool,
 }
-
-/// Former name of [`PrimaryStatus`].
-#[deprecated(note = "renamed to `PrimaryStatus`")]
-pub type PrimaryWord = PrimaryStatus;

@@ -67,9 +67,6 @@ use super::text;
 /// At this size, the rewrite blocks reads for about 0.2 seconds. VACUUM alone leaves erased bytes
 /// in the free space of pages, nearly always those of TOASTed values.
 pub const MAX_TABLE_REWRITE_BYTES: u64 = 16 << 20;
-/// Former name of [`MAX_TABLE_REWRITE_BYTES`].
-#[deprecated(note = "renamed to `MAX_TABLE_REWRITE_BYTES`")]
-pub const REWRITTEN_UP_TO: u64 = MAX_TABLE_REWRITE_BYTES;
 
 /// CEL rule: the storage size cannot be reduced below the actual volume size. An increase that
 /// never took effect (a typo, or a StorageClass without volume expansion) can be reverted.

@@ -86,10 +86,6 @@ pub struct BucketCriteria {
     pub endpoints: Vec<String>,
 }
 
-/// Former name of [`BucketCriteria`].
-#[deprecated(note = "renamed to `BucketCriteria`")]
-pub type BucketWitnesses = BucketCriteria;
-
 /// Criteria that identify the nodes in a region. A node must match all criteria that are set.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -120,10 +116,6 @@ pub struct NodeCriteria {
     #[schemars(schema_with = "label_values_schema")]
     pub except_labels: BTreeMap<String, Vec<String>>,
 }
-
-/// Former name of [`NodeCriteria`].
-#[deprecated(note = "renamed to `NodeCriteria`")]
-pub type NodeWitnesses = NodeCriteria;
 
 /// Observed state of the Region.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -62,10 +62,6 @@ use crate::authentication::{AwsIam, ClientCertificate, OAuthClient};
 pub use crate::object_storage::ObjectStore;
 pub use crate::secrets::{SecretKeyRef, SecretSource, files};
 
-/// Former name of [`ComparisonMode`].
-#[deprecated(note = "renamed to `ComparisonMode`")]
-pub type Likeness = ComparisonMode;
-
 /// A system that holds personal data, and the rules for finding and erasing a data subject in it.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -212,13 +212,6 @@ impl RightsWorkflow {
             })
     }
 
-    /// Former name of [`Self::is_shadow`].
-    #[deprecated(note = "renamed to `is_shadow`")]
-    #[must_use]
-    pub fn is_twin(&self) -> bool {
-        self.is_shadow()
-    }
-
     /// Returns the name of the workflow's ledger database in the store that `ledgerRef` names.
     #[must_use]
     pub fn ledger_database(&self) -> String {
@@ -406,10 +399,6 @@ pub enum NoMatchAction {
     /// The request is closed in the state `nobody-found`.
     Close,
 }
-
-/// Former name of [`NoMatchAction`].
-#[deprecated(note = "renamed to `NoMatchAction`")]
-pub type WhenNobody = NoMatchAction;
 
 /// A place that is not covered by a target's rules, and the justification for accepting that.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

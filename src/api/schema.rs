@@ -144,15 +144,9 @@ const REPLACEMENT_CHAR: char = '\u{FFFD}';
 /// CEL rule for free-text fields, whose values are repeated elsewhere. It rejects text from a
 /// manifest that was not valid UTF-8.
 pub const VALID_UTF8_RULE: &str = "!self.contains('\\uFFFD')";
-/// Former name of [`VALID_UTF8_RULE`].
-#[deprecated(note = "renamed to `VALID_UTF8_RULE`")]
-pub const READABLE: &str = VALID_UTF8_RULE;
 /// Validation message for [`VALID_UTF8_RULE`].
 pub const VALID_UTF8_MESSAGE: &str = "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: \
     save it as UTF-8 (not \"ANSI\") and apply it again";
-/// Former name of [`VALID_UTF8_MESSAGE`].
-#[deprecated(note = "renamed to `VALID_UTF8_MESSAGE`")]
-pub const UNREADABLE: &str = VALID_UTF8_MESSAGE;
 
 /// Returns the schema for a CPU quantity. More than 10,000 cores is rejected as a mistake in the
 /// unit.

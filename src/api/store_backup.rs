@@ -363,10 +363,6 @@ pub struct RestoreTestResult {
     pub message: Option<String>,
 }
 
-/// Former name of [`RestoreTestResult`].
-#[deprecated(note = "renamed to `RestoreTestResult`")]
-pub type DrillSeen = RestoreTestResult;
-
 /// Result of a restore. Contains only counts, times and table names.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

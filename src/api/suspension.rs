@@ -12,9 +12,6 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum duration of a suspension.
 pub const MAX_DURATION: Duration = Duration::from_secs(600);
-/// Former name of [`MAX_DURATION`].
-#[deprecated(note = "renamed to `MAX_DURATION`")]
-pub const LONGEST: Duration = MAX_DURATION;
 /// Tolerated difference between the clocks of two machines.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(10);
 
@@ -55,13 +52,6 @@ impl StandStill {
     pub fn remaining(&self, now: Timestamp) -> Option<Duration> {
         let remaining = Duration::try_from(self.until.0.duration_since(now)).ok()?;
         (!remaining.is_zero() && remaining <= MAX_DURATION + MAX_CLOCK_SKEW).then_some(remaining)
-    }
-
-    /// Former name of [`Self::remaining`].
-    #[deprecated(note = "renamed to `remaining`")]
-    #[must_use]
-    pub fn left(&self, now: Timestamp) -> Option<Duration> {
-        self.remaining(now)
     }
 }
 

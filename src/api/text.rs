@@ -14,13 +14,6 @@ pub fn truncate(text: &str, max_bytes: usize) -> &str {
     end.and_then(|end| text.get(..end)).unwrap_or_default()
 }
 
-/// Former name of [`truncate`].
-#[deprecated(note = "renamed to `truncate`")]
-#[must_use]
-pub fn cut(text: &str, max_bytes: usize) -> &str {
-    truncate(text, max_bytes)
-}
-
 /// A string field that users may also write as an integer, as in `cpu: 1`.
 #[derive(Deserialize)]
 #[serde(untagged)]

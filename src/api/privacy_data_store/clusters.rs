@@ -194,12 +194,6 @@ impl PrivacyDataStoreSpec {
         position.is_some()
     }
 
-    /// Former name of [`Self::set_local_cluster`].
-    #[deprecated(note = "renamed to `set_local_cluster`")]
-    pub fn look_from(&mut self, is_local: impl Fn(&Cluster) -> bool) -> bool {
-        self.set_local_cluster(is_local)
-    }
-
     /// Returns the local cluster, or `None` if `clusters` is empty.
     #[must_use]
     pub fn cluster(&self) -> Option<&Cluster> {
@@ -223,13 +217,6 @@ impl PrivacyDataStoreSpec {
     pub fn bootstrap_cluster(&self) -> Option<&Cluster> {
         let first = self.clusters.iter().min_by_key(|cluster| cluster.first());
         first.filter(|_| self.is_multi_cluster())
-    }
-
-    /// Former name of [`Self::bootstrap_cluster`].
-    #[deprecated(note = "renamed to `bootstrap_cluster`")]
-    #[must_use]
-    pub fn founding_cluster(&self) -> Option<&Cluster> {
-        self.bootstrap_cluster()
     }
 
     /// Returns the placement in the local cluster.
@@ -301,12 +288,5 @@ impl PrivacyDataStore {
         status.instances.extend(remote_instances);
         status.elsewhere.clear();
         store
-    }
-
-    /// Former name of [`Self::with_remote_instances`].
-    #[deprecated(note = "renamed to `with_remote_instances`")]
-    #[must_use]
-    pub fn seen_everywhere(&self) -> Self {
-        self.with_remote_instances()
     }
 }
