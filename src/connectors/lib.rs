@@ -12,14 +12,12 @@
 //! - `unsearched_identifiers`: a wrapper that records the identifiers that a request lacked
 //! - `recorded_keys`: a wrapper that lets a repeated erasure act on the keys of erased rows
 //! - `login`: client certificates and TLS configuration
-//! - `legacy_text`: the exact wording of warnings that users accepted in earlier releases
 //!
 //! See docs/dev/worker.md for how to add a connector. Every connector must pass the suite in
 //! tests/rights/connectors.
 
 mod collateral_loss;
 mod kafka;
-mod legacy_text;
 mod login;
 mod mongodb;
 mod nats;

@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use crate::collateral_loss::CollateralLoss;
-use crate::legacy_text;
 use domicile_erasure::polymorphic_columns::discriminator_column;
 use domicile_requests::model::{Finding, Severity};
 
@@ -113,9 +112,7 @@ pub fn shared_array_finding(container: &str, array: &str, loss: CollateralLoss) 
         "documents in {container} hold several data subjects in the array {array}, and erasing one data subject {effect}. Set takeOut: {array} in \
          the rule to remove only that data subject's elements, or accept this omission if each array belongs to a single data subject"
     );
-    Finding::new(Severity::Omission, message)
-        .with_object(format!("{container}.{array}"))
-        .with_legacy_detail(legacy_text::shared_array(container, array, loss))
+    Finding::new(Severity::Omission, message).with_object(format!("{container}.{array}"))
 }
 
 /// Reports a rule that matches on a polymorphic ID without restricting the entity type.
@@ -142,9 +139,7 @@ pub fn polymorphic_id_finding<'n>(
         "the rule for {container} matches on {field}, which holds the IDs of several entity types, so it also erases unrelated documents that \
          have the same ID. Add `only: {{{type_field}: …}}` to the rule, with the value of {type_field} that denotes a data subject"
     );
-    let finding =
-        Finding::new(Severity::Omission, message).with_object(format!("{container}.{field}"));
-    Some(finding.with_legacy_detail(legacy_text::polymorphic_id(container, field, &type_field)))
+    Some(Finding::new(Severity::Omission, message).with_object(format!("{container}.{field}")))
 }
 
 #[cfg(test)]
@@ -230,19 +225,13 @@ mod tests {
     }
 
     #[test]
-    fn findings_match_their_legacy_text() {
+    fn omission_names_are_stable() {
         let finding = shared_array_finding("household", "members", CollateralLoss::Documents);
-        let legacy = "documents of household have several people in members, and erasing one deletes these documents, with what they \
-            have of the others: have only the person taken out (takeOut: members), unless all in such a list is one person's";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "household.members");
         let finding = shared_array_finding("chat", "members", CollateralLoss::Array);
-        let legacy = "documents of chat have several people in members, and erasing one clears the whole list, so that nobody finds \
-            the others by it any more: have only the person taken out (takeOut: members), unless all in such a list is one person's";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "chat.members");
         let only: [String; 0] = [];
         let finding = polymorphic_id_finding("notes", "about.itemId", &only, ["itemType"]).unwrap();
-        let legacy = "the rule of notes leaves out which kind of thing about.itemId has the number of, so that documents of others \
-            with the same number go, too: add only: {about.itemType: …} with what about.itemType is where it is a person";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "notes.about.itemId");
     }
 }

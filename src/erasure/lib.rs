@@ -34,7 +34,6 @@
 //! - [`guards`]: keeps an erasure from changing held or retained rows, or an unscanned schema
 //! - [`row_keys`]: records the keys of the rows that an address found
 //! - `table_name_matching`: guesses from its name which table a column refers to
-//! - `legacy_text`: the texts of findings in earlier releases, which users may have accepted
 //! - `postgresql`, `mysql`: the SQL connectors
 //! - `retaining_connector`: applies `retain` rules around a SQL connector
 //!
@@ -78,7 +77,6 @@ pub mod withhold;
 mod data_map;
 mod function_source;
 mod guessed_omissions;
-mod legacy_text;
 mod mysql;
 mod postgresql;
 mod reach;

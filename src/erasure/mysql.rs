@@ -27,7 +27,6 @@
 //! - `login`: authenticates with a password or an IAM token
 //! - `url`: parses the connection URL
 //! - `error`: classifies MySQL's errors
-//! - `legacy_text`: keeps the wording of warnings that users accepted in earlier releases
 
 mod binlog;
 mod catalog;
@@ -40,7 +39,6 @@ mod erase;
 mod error;
 mod export;
 mod guards;
-mod legacy_text;
 mod login;
 mod opt_out;
 mod probe;

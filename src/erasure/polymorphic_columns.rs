@@ -4,7 +4,6 @@
 //! A rule that matches such a column without filtering on the discriminator also erases unrelated
 //! rows, such as those of a product that has the same ID as the customer.
 
-use crate::legacy_text;
 use domicile_requests::model::{Finding, Severity};
 
 /// Name suffixes of ID columns.
@@ -70,13 +69,7 @@ pub fn missing_filter_finding(table: &str, column: &str, discriminator: &str) ->
          unrelated rows, such as those of a product with the same ID. Add `only: {{{discriminator}: …}}` to the rule, with the value that {discriminator} \
          has for data subjects"
     );
-    Finding::new(Severity::Omission, detail)
-        .with_object(format!("{table}.{column}"))
-        .with_legacy_detail(legacy_text::polymorphic_column(
-            table,
-            column,
-            discriminator,
-        ))
+    Finding::new(Severity::Omission, detail).with_object(format!("{table}.{column}"))
 }
 
 #[cfg(test)]

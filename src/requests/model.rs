@@ -373,14 +373,6 @@ pub struct Finding {
     pub about: Option<String>,
     /// The problem, its location and its remedy. May name objects, but never contains data values.
     pub detail: String,
-    /// The text that earlier releases gave this omission. `spec.acceptedOmissions` can name an
-    /// omission by its whole text, so that text must keep matching. It is never displayed.
-    #[serde(
-        default,
-        rename = "legacyDetail",
-        skip_serializing_if = "Option::is_none"
-    )]
-    pub legacy_detail: Option<String>,
     /// Whether the omission is of a kind that ledger schema 22 and earlier did not detect. Requests
     /// can close despite such an omission until the target's rules change, so that an upgrade does
     /// not stop them. See [`Acceptance::PENDING_REVIEW`].
@@ -415,7 +407,6 @@ impl Finding {
             severity,
             about: None,
             detail: detail.into(),
-            legacy_detail: None,
             deferrable: false,
             blocks_erasure: false,
             since: None,
@@ -448,21 +439,11 @@ impl Finding {
         }
     }
 
-    /// Sets the [text](Self#structfield.legacy_detail) with which earlier releases reported this
-    /// finding.
-    #[must_use]
-    pub fn with_legacy_detail(mut self, text: impl AsRef<str>) -> Self {
-        self.legacy_detail = Some(truncate_name(text.as_ref()).to_owned());
-        self
-    }
-
-    /// Returns whether an entry of `spec.acceptedOmissions` refers to this finding: by its name,
-    /// its text or its text in earlier releases.
+    /// Returns whether an entry of `spec.acceptedOmissions` refers to this finding, by its name
+    /// or its text.
     #[must_use]
     pub fn matches_acceptance(&self, omission: &str) -> bool {
-        omission == self.name()
-            || omission == truncate_name(&self.detail)
-            || self.legacy_detail.as_deref() == Some(omission)
+        omission == self.name() || omission == truncate_name(&self.detail)
     }
 
     /// Sets the object that the finding refers to.

@@ -8,7 +8,6 @@ use super::client::{KafkaClient, TopicMetadata};
 use super::reader::idle_partitions;
 use super::topic_rule::TopicRule;
 use super::{KafkaConnector, release_client, validate_cleanup_policy};
-use crate::legacy_text;
 use domicile_erasure::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
 use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
@@ -66,8 +65,7 @@ fn topic_findings(rule: &TopicRule, topics: &[TopicMetadata]) -> Vec<Finding> {
                  records. Set unclean.leader.election.enable to false"
             );
             let about = format!("{name}:unclean.leader.election.enable");
-            let finding = Finding::new(Severity::Omission, message).with_object(about);
-            findings.push(finding.with_legacy_detail(legacy_text::unclean_leader_election(name)));
+            findings.push(Finding::new(Severity::Omission, message).with_object(about));
         }
         if topic.config.retains_tombstones_forever() && !rule.is_retention_only() {
             let message = format!(
@@ -75,8 +73,7 @@ fn topic_findings(rule: &TopicRule, topics: &[TopicMetadata]) -> Vec<Finding> {
                  Set a finite delete.retention.ms"
             );
             let about = format!("{name}:delete.retention.ms");
-            let finding = Finding::new(Severity::Omission, message).with_object(about);
-            findings.push(finding.with_legacy_detail(legacy_text::retained_tombstones(name)));
+            findings.push(Finding::new(Severity::Omission, message).with_object(about));
         }
         if let Err(error) = validate_cleanup_policy(rule, topic) {
             findings.push(Finding::new(Severity::Blocking, error.detail));
@@ -128,13 +125,10 @@ mod tests {
     }
 
     #[test]
-    fn omissions_match_their_legacy_text() {
+    fn omission_names_are_stable() {
         let finding = findings_with_setting("unclean.leader.election.enable", "true").remove(0);
-        let legacy = "a replica of topic mails may take over that lacks the last records, and bring erased people back: set \
-            unclean.leader.election.enable to false";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "mails:unclean.leader.election.enable");
         let finding = findings_with_setting("delete.retention.ms", "-1").remove(0);
-        let legacy = "topic mails keeps tombstones for ever, and with them the keys of who was erased: set delete.retention.ms";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "mails:delete.retention.ms");
     }
 }

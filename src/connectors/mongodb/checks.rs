@@ -15,7 +15,6 @@ use super::client::{MongoClient, with_timeout};
 use super::collections::{CollectionInfos, validate_collection};
 use super::error::Action;
 use super::queries::{SubjectQuery, erase_statements, only_filter_values};
-use crate::legacy_text;
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::rule_error_to_finding;
 use domicile_requests::model::{Finding, Severity};
@@ -208,9 +207,7 @@ fn missing_field_finding(name: &str, field: &str) -> Finding {
     let message = format!(
         "no document in collection {name} has the field {field}, so the rule never matches. Check the field name in the workflow"
     );
-    Finding::new(Severity::Omission, message)
-        .with_object(format!("{name}.{field}"))
-        .with_legacy_detail(legacy_text::missing_field(name, field))
+    Finding::new(Severity::Omission, message).with_object(format!("{name}.{field}"))
 }
 
 /// Reports that no document has an `only` value of the rule.
@@ -219,9 +216,7 @@ fn missing_value_finding(name: &str, field: &str, value: &str) -> Finding {
         "no document in collection {name} has the value \"{value}\" in field {field}, so the rule never matches. Check the value in \
          the rule's \"only\" filter"
     );
-    Finding::new(Severity::Omission, message)
-        .with_object(format!("{name}.{field}"))
-        .with_legacy_detail(legacy_text::missing_value(name, field, value))
+    Finding::new(Severity::Omission, message).with_object(format!("{name}.{field}"))
 }
 
 /// Returns the findings that follow from a collection's options and name.
@@ -236,8 +231,7 @@ fn collection_findings(rule: &CollectionErasure, collection: &Document) -> Vec<F
             "collection {name} has a default collation that can treat different spellings as equal, but Domicile matches identifiers \
              exactly and can miss such variants. Include every spelling in use when you submit a request"
         );
-        let finding = Finding::new(Severity::Omission, message).with_object(name.clone());
-        findings.push(finding.with_legacy_detail(legacy_text::collation(name)));
+        findings.push(Finding::new(Severity::Omission, message).with_object(name.clone()));
     }
     let images = options.get_document("changeStreamPreAndPostImages");
     if images.is_ok_and(|images| images.get_bool("enabled").unwrap_or(false)) {
@@ -255,9 +249,9 @@ fn collection_findings(rule: &CollectionErasure, collection: &Document) -> Vec<F
             "the rule deletes GridFS metadata from {name}, but the file contents remain in {bucket}.chunks, which has no identifiers \
              to match on. Delete the files through the application, or store personal files elsewhere"
         );
-        let finding =
-            Finding::new(Severity::Omission, message).with_object(format!("{bucket}.chunks"));
-        findings.push(finding.with_legacy_detail(legacy_text::gridfs_chunks(name, bucket)));
+        findings.push(
+            Finding::new(Severity::Omission, message).with_object(format!("{bucket}.chunks")),
+        );
     }
     findings
 }
@@ -330,23 +324,15 @@ mod tests {
     }
 
     #[test]
-    fn omissions_match_their_legacy_text() {
+    fn omission_names_are_stable() {
         let finding = missing_field_finding("orders", "custmerId");
-        let legacy = "no document of orders has a field custmerId, so nobody is found there: correct the workflow if it is called \
-            otherwise";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "orders.custmerId");
         let finding = missing_value_finding("versions", "kind", "customer");
-        let legacy = "no document of versions has customer in kind, so nobody is found there: correct only if it is written \
-            otherwise";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "versions.kind");
         let options = doc! {"options": {"collation": {"locale": "en"}}};
         let finding = collection_findings(&rule("orders"), &options).remove(0);
-        let legacy = "orders takes texts for the same that are written otherwise (its collation), and people are looked for as they \
-            are written: file requests with each spelling that is in use";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "orders");
         let finding = collection_findings(&rule("photos.files"), &doc! {"options": {}}).remove(0);
-        let legacy = "what the files of photos.files hold stays in photos.chunks, which has no identifiers: delete files by the \
-            application, or keep people's files elsewhere";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "photos.chunks");
     }
 }

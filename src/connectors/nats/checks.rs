@@ -8,7 +8,6 @@
 use super::NatsConnector;
 use super::connection::NatsConnection;
 use super::stream::StreamInfo;
-use crate::legacy_text;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
 use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::{FailureReason, TargetError};
@@ -99,9 +98,7 @@ pub(super) fn stream_listing_refused_finding(stream: &str, failure: &TargetError
     };
     let message =
         format!("failed to check whether other streams mirror or source this stream: {cause}");
-    Finding::new(Severity::Omission, message)
-        .with_object(format!("{stream}:copies"))
-        .with_legacy_detail(legacy_text::stream_listing_refused(stream, &failure.detail))
+    Finding::new(Severity::Omission, message).with_object(format!("{stream}:copies"))
 }
 
 /// Reports that no message in the stream has one of these subjects.
@@ -111,9 +108,7 @@ fn unmatched_subjects_finding(stream: &str, subjects: &[&str]) -> Finding {
          subjects with 'nats stream subjects' and correct the workflow",
         subjects.join(" or ")
     );
-    Finding::new(Severity::Omission, message)
-        .with_object(format!("{stream}:subjects"))
-        .with_legacy_detail(legacy_text::unmatched_subjects(stream, subjects))
+    Finding::new(Severity::Omission, message).with_object(format!("{stream}:subjects"))
 }
 
 /// Reports mirroring, sourcing and origin streams that are missing from `target_streams`, the
@@ -130,7 +125,7 @@ fn check_related_streams(
         let message = format!(
             "stream {name} mirrors or sources stream {stream_name} and keeps its copies of erased messages. Add {name} as a target"
         );
-        (name, message, legacy_text::downstream(stream_name, name))
+        (name, message)
     });
     let local_origins = stream.origins().filter(|o| o.is_local()).map(|o| &o.name);
     let upstream = local_origins.filter(|n| is_uncovered(n)).map(|name| {
@@ -138,15 +133,11 @@ fn check_related_streams(
             "stream {stream_name} mirrors or sources stream {name}, which keeps the erased messages and can deliver them again. Add {name} as \
              a target"
         );
-        (name, message, legacy_text::upstream(stream_name, name))
+        (name, message)
     });
     downstream
         .chain(upstream)
-        .map(|(name, message, legacy)| {
-            Finding::new(Severity::Omission, message)
-                .with_object(name)
-                .with_legacy_detail(legacy)
-        })
+        .map(|(name, message)| Finding::new(Severity::Omission, message).with_object(name))
         .collect()
 }
 
@@ -190,29 +181,22 @@ mod tests {
     }
 
     #[test]
-    fn findings_match_their_legacy_text() {
+    fn omission_names_are_stable() {
         let upstream = stream(&json!({"name": "IN"}), &json!({}));
         let target = stream(&json!({"sources": [{"name": "IN"}]}), &json!({}));
         let streams = [upstream.clone(), target.clone()];
         let finding = check_related_streams(&upstream, &streams, &[]).remove(0);
-        let legacy =
-            "stream S copies stream IN, and keeps who is erased here: make it a target, too";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "S");
         let finding = check_related_streams(&target, &streams, &[]).remove(0);
-        let legacy = "stream S copies stream IN, which keeps who is erased here, and may bring them back: make it a target, too";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "IN");
         let finding = unmatched_subjects_finding("S", &["a.{id}", "b.{id}"]);
-        let legacy = "stream S has messages, and none of them has a subject such as a.{id} or b.{id}: see under which subjects they \
-            are kept (nats stream subjects), since a mapping may append something, and correct the workflow";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "S:subjects");
         let error = JetStreamApiError {
             code: 400,
             err_code: 10003,
         };
         let finding =
             stream_listing_refused_finding("S", &map_api_error("S", error, "list streams"));
-        let legacy = "whether other streams copy this one can't be seen: JetStream refused something of stream S with error 10003 \
-            (while listing all streams)";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "S:copies");
     }
 }

@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn omissions_match_their_legacy_text() {
+    fn refused_stream_listing_is_an_omission() {
         let finding_after = |violation: &str| {
             let mut async_errors = AsyncErrors::default();
             async_errors.record(&Event::ServerError(ServerError::Other(violation.into())));
@@ -324,15 +324,11 @@ mod tests {
             super::super::checks::stream_listing_refused_finding("S", &tls_error)
         };
         let finding = finding_after("Permissions Violation for Publish to \"$JS.API.STREAM.LIST\"");
-        let legacy = "whether other streams copy this one can't be seen: the server doesn't let the URL's user ask \
-            $JS.API.STREAM.LIST: allow it to publish there";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "S:copies");
         let accepted = "failed to check whether other streams mirror or source this stream: the NATS user is not permitted to publish \
             to $JS.API.STREAM.LIST; add that subject to its publish permissions";
         assert!(finding.matches_acceptance(accepted), "{finding:?}");
         let finding = finding_after("Permissions Violation for Subscription to \"_INBOX.x.*\"");
-        let legacy = "whether other streams copy this one can't be seen: the server doesn't let the URL's user hear answers: allow \
-            it to subscribe to _INBOX.>";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "S:copies");
     }
 }

@@ -289,8 +289,7 @@ impl NatsConnection {
     }
 }
 
-/// Converts an error of the JetStream API. `legacy_text::stream_listing_refused` expects the error
-/// code at the end of the message.
+/// Converts an error of the JetStream API.
 pub fn map_api_error(stream: &str, error: JetStreamApiError, action: &str) -> TargetError {
     if error.err_code == ERR_STREAM_NOT_FOUND {
         let message = format!(

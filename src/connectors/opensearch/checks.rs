@@ -14,7 +14,6 @@ use super::OpenSearchConnector;
 use super::array_elements::removal_script;
 use super::client::OpenSearchClient;
 use super::indices::ResolvedIndices;
-use crate::legacy_text;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
 use domicile_requests::model::{Finding, Severity};
@@ -101,9 +100,7 @@ fn filtered_alias_finding(index: &str) -> Finding {
         "alias {index} has a filter or search_routing, so the rule does not erase the documents that the alias hides. Use the \
          underlying indices in the rule"
     );
-    Finding::new(Severity::Omission, message)
-        .with_object(index)
-        .with_legacy_detail(legacy_text::filtered_alias(index))
+    Finding::new(Severity::Omission, message).with_object(index)
 }
 
 /// Reports blocked indices and indices that lack one of the rule's fields.
@@ -130,7 +127,6 @@ fn index_findings(indices: &ResolvedIndices, pattern: &str) -> Vec<Finding> {
         let about = format!("{pattern}.{field}");
         Finding::new(Severity::Omission, message)
             .with_object(about)
-            .with_legacy_detail(legacy_text::unmapped_field(&indices, field))
     }));
     findings
 }

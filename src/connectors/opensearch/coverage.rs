@@ -15,7 +15,6 @@ use super::client::OpenSearchClient;
 use super::indices::{ResolvedIndices, field_prefix};
 use super::queries::only_filter_query;
 use crate::collateral_loss::CollateralLoss;
-use crate::legacy_text;
 use crate::shared_documents::{
     find_shared_array, polymorphic_id_finding, relative_path, shared_array_finding,
 };
@@ -190,9 +189,7 @@ fn unmatched_filter_finding(index: &str, fields: &str) -> Finding {
         "no document in index {index} matches the rule's \"only\" filter on {fields}, so the rule never matches. Check the filter's \
          values"
     );
-    Finding::new(Severity::Omission, message)
-        .with_object(format!("{index}.{fields}"))
-        .with_legacy_detail(legacy_text::unmatched_filter(index, fields))
+    Finding::new(Severity::Omission, message).with_object(format!("{index}.{fields}"))
 }
 
 /// Reports documents whose values in the rule's fields are not indexed.
@@ -202,9 +199,7 @@ fn ignored_values_finding(index: &str, fields: &str, count: u64) -> Finding {
          malformed, or the index had reached its field limit (ignore_dynamic_beyond_limit). Add the field to the mapping and reindex \
          these documents"
     );
-    Finding::new(Severity::Omission, message)
-        .with_object(format!("{index}._ignored"))
-        .with_legacy_detail(legacy_text::ignored_values(index, fields, count))
+    Finding::new(Severity::Omission, message).with_object(format!("{index}._ignored"))
 }
 
 /// Reports indices that Amazon OpenSearch Service has moved to cold storage.
@@ -217,9 +212,7 @@ fn cold_storage_finding(listing: &Value, index: &str) -> Option<Finding> {
          Attach the index while requests are processed, or delete it before the requests are due",
         summarize_names(&names)
     );
-    let finding = Finding::new(Severity::Omission, message)
-        .with_object(format!("{index}::cold"))
-        .with_legacy_detail(legacy_text::cold_indices(&names));
+    let finding = Finding::new(Severity::Omission, message).with_object(format!("{index}::cold"));
     (!names.is_empty()).then_some(finding)
 }
 
@@ -239,9 +232,8 @@ fn failure_store_finding(listing: &Value, index: &str) -> Option<Finding> {
          retention to at most residueDays, or disable it and delete its indices",
         summarize_names(&names)
     );
-    let finding = Finding::new(Severity::Omission, message)
-        .with_object(format!("{index}::failures"))
-        .with_legacy_detail(legacy_text::failure_store(&names));
+    let finding =
+        Finding::new(Severity::Omission, message).with_object(format!("{index}::failures"));
     (!names.is_empty()).then_some(finding)
 }
 
@@ -283,27 +275,18 @@ mod tests {
     }
 
     #[test]
-    fn findings_match_their_legacy_text() {
+    fn omission_names_are_stable() {
         let finding = unmatched_filter_finding("notes", "kind, type");
-        let legacy = "no document of index notes has in kind, type what only says, so nobody is found there: correct it if it is \
-            written otherwise";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "notes.kind, type");
         let finding = ignored_values_finding("logs", "id", 7);
-        let legacy = "7 documents of index logs have id without its being indexed, since there were too many fields \
-            (ignore_dynamic_beyond_limit) or it was malformed, so that no search finds people there: add the field to the mapping, and \
-            index these documents anew";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "logs._ignored");
         let cold =
             json!({"indices": [{"index": "a"}, {"index": "b"}, {"index": "c"}, {"index": "d"}]});
         let finding = cold_storage_finding(&cold, "*").unwrap();
-        let legacy = "index a, b, c (and 1 others) is in cold storage, where nobody is found or erased, and whoever is in it is back \
-            when it is attached: attach it for requests, or have it deleted in time";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "*::cold");
         let streams =
             json!({"data_streams": [{"name": "logs", "failure_store": {"indices": [{}]}}]});
         let finding = failure_store_finding(&streams, "logs").unwrap();
-        let legacy = "data stream logs keeps documents that it rejected, as they were sent, and no search finds people in them \
-            (failure store): have them expire within residueDays, or turn it off and delete its indices";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "logs::failures");
     }
 }

@@ -10,7 +10,6 @@ use super::bucket_config::{
 };
 use super::key_templates::ObjectKeyTemplate;
 use super::probe_result::MAX_LOCK_WAIT_DAYS;
-use crate::legacy_text;
 use domicile_buckets::{
     BucketError, BucketSettings, ObjectPath, ObjectStoreClient, ProviderTerms, Setting,
 };
@@ -163,9 +162,7 @@ fn replicated_bucket_finding(bucket: &str) -> Finding {
         "the bucket has an active or disabled replication rule with the destination {bucket}, and erasing objects here does not delete \
          their replicas. Add a target for the destination bucket"
     );
-    Finding::new(Severity::Omission, message)
-        .with_object(bucket)
-        .with_legacy_detail(legacy_text::replicated_bucket(bucket))
+    Finding::new(Severity::Omission, message).with_object(bucket)
 }
 
 /// Reports locked objects that stay readable, or that no lifecycle rule deletes after their retention
@@ -233,9 +230,8 @@ mod tests {
     }
 
     #[test]
-    fn findings_match_their_legacy_text() {
+    fn omission_names_are_stable() {
         let finding = replicated_bucket_finding("mirror");
-        let legacy = "the bucket is copied to mirror, or was, and objects stay there when they are erased here: add a target for it";
-        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        assert_eq!(finding.name(), "mirror");
     }
 }

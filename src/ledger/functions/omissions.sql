@@ -37,9 +37,9 @@ BEGIN
         FROM ledger.all_findings() f
         LEFT JOIN ledger.target t ON t.name = f.target
         CROSS JOIN LATERAL (SELECT item, ledger.omission_name(item) AS name FROM jsonb_array_elements(f.findings) AS j (item)) entry
-        -- An acceptance can quote the finding's name, its current text, or the text that earlier releases gave it.
+        -- An acceptance can quote the finding's name or its text.
         LEFT JOIN ledger.acceptance a ON a.target = f.target
-            AND a.omission IN (entry.name, left(entry.item ->> 'detail', 500), entry.item ->> 'legacyDetail')
+            AND a.omission IN (entry.name, left(entry.item ->> 'detail', 500))
         WHERE entry.item ->> 'weight' = 'leaves-out' AND NOT ledger.is_retired_target(f.target)
         ORDER BY f.target, entry.name, a.justification IS NULL AND NOT entry.item ? 'declared', entry.item ? 'deferrable', entry.item ->> 'detail', a.omission),
     deleted AS (

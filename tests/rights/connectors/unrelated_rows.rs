@@ -50,12 +50,6 @@ async fn assert_erases_only_subject_rows(connector: impl Fn(Option<&str>) -> Box
     let findings = findings_with_severity(&*connector(None), Severity::Omission).await;
     assert_eq!(findings.len(), 1, "{findings:?}");
     assert_eq!(findings[0].about.as_deref(), Some("versions.item_id"));
-    let legacy_detail = "the rule of versions leaves out which kind of thing item_id has the number of, so that the rows of others with the \
-                  same number go, too, such as a product's: add only: {item_type: …} with what item_type is where it is a person";
-    assert!(
-        findings[0].matches_acceptance(legacy_detail),
-        "{findings:?}"
-    );
     assert!(
         findings[0].detail.contains("Add `only: {item_type: …}`"),
         "{findings:?}"

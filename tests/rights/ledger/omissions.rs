@@ -338,14 +338,13 @@ async fn omission_reported_before_upgrade_holds_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acceptance_quoting_legacy_text_closes_held_request() {
+async fn acceptance_that_quotes_a_former_text_holds_requests_until_it_names_the_omission() {
     with_timeout(async {
         let targets = two_targets();
         let fixture = LedgerFixture::with_targets(&targets).await;
-        let legacy = history_omission().detail;
+        let former_text = history_omission().detail;
         let reworded = Finding::new(Severity::Omission, "no rule covers the table")
-            .with_object("audit.history")
-            .with_legacy_detail(&legacy);
+            .with_object("audit.history");
         assert!(
             fixture
                 .report_findings(&targets[0], std::slice::from_ref(&reworded))
@@ -364,17 +363,17 @@ async fn acceptance_quoting_legacy_text_closes_held_request() {
 
         fixture
             .worker
-            .publish_accepted_omissions(1, &[accepted_omission("b", &legacy)])
+            .publish_accepted_omissions(1, &[accepted_omission("a", &former_text)])
             .await
             .unwrap();
         assert_eq!(
             fixture.worker.resume_held_requests().await,
             Ok(0),
-            "accepted for another target"
+            "no finding has this text"
         );
         fixture
             .worker
-            .publish_accepted_omissions(1, &[accepted_omission("a", &legacy)])
+            .publish_accepted_omissions(1, &[accepted_omission("a", "audit.history")])
             .await
             .unwrap();
         assert_eq!(fixture.worker.resume_held_requests().await, Ok(1));
@@ -389,7 +388,6 @@ async fn acceptance_quoting_legacy_text_closes_held_request() {
             }),
         };
         assert_eq!(fixture.get_request(id).await.steps[0].omissions, [omission]);
-        // The operator needs the legacy text to match the same acceptance.
         let findings = fixture.counts().await.findings;
         assert_eq!(findings[0].finding, reworded);
         assert!(findings[0].accepted.is_some());

@@ -26,11 +26,9 @@ fn detects_filtered_alias() {
 }
 
 #[test]
-fn findings_match_their_legacy_text() {
+fn omission_names_are_stable() {
     let finding = filtered_alias_finding("sales");
-    let legacy = "alias sales shows only a part of its indices (filter or search_routing), and people stay in the others: name the \
-        indices themselves";
-    assert!(finding.matches_acceptance(legacy), "{finding:?}");
+    assert_eq!(finding.name(), "sales");
     let missing_fields = ["a", "b", "c"].map(|index| ("id".to_owned(), index.to_owned()));
     let indices = ResolvedIndices {
         fields: BTreeMap::new(),
@@ -43,6 +41,5 @@ fn findings_match_their_legacy_text() {
         indices_per_scroll: None,
     };
     let finding = index_findings(&indices, "*").remove(0);
-    let legacy = "index a, b, c has no field id, so nobody is found there: if it has people's data, give it a rule of its own";
-    assert!(finding.matches_acceptance(legacy), "{finding:?}");
+    assert_eq!(finding.name(), "*.id");
 }

@@ -12,7 +12,6 @@ use super::report::{CoveredTables, ReportBuilder, format_names};
 use super::rule_scope::find_polymorphic_columns;
 use super::snapshot::{CatalogSnapshot, TableWithIdentifier};
 use crate::guessed_omissions::MIN_LOOK_ALIKE_COLUMNS;
-use crate::legacy_text;
 use crate::polymorphic_columns::{discriminator_column, normalize_name};
 use domicile_api::rights_targets::TableErasure;
 use domicile_requests::model::Severity;
@@ -37,7 +36,6 @@ pub fn check(
                  each erasure stays open until the view is refreshed",
                 view.base
             ),
-            legacy_text::materialized_view(name, &view.base),
         );
     }
     for view in snapshot.listed.iter().filter(|l| l.kind == "m") {
@@ -73,7 +71,6 @@ fn check_related_tables(snapshot: &CatalogSnapshot, report: &mut ReportBuilder) 
             format!(
                 "{child} {relation} may hold data about the same data subjects: add a rule for {parent}"
             ),
-            legacy_text::parent_table(child, parent, table.partition),
         );
     }
     for table in snapshot.listed.iter().filter(|l| l.kind == "f" && !l.root) {
@@ -85,7 +82,6 @@ fn check_related_tables(snapshot: &CatalogSnapshot, report: &mut ReportBuilder) 
                  server for copies of its data: add that server as a separate target",
                 table.name
             ),
-            legacy_text::foreign_table(&table.name),
         );
     }
     for rule in &snapshot.rewrite_rules {
@@ -98,7 +94,6 @@ fn check_related_tables(snapshot: &CatalogSnapshot, report: &mut ReportBuilder) 
                      add an erasure rule for {other} if the rewrite rule writes to it",
                     rule.name, rule.table_name
                 ),
-                legacy_text::rewrite_rule(&rule.name, &rule.table_name, other),
             );
         }
     }
@@ -127,7 +122,6 @@ fn check_similar_tables(
                     "{name} has exactly the same columns as {original}, so it may be a copy or a detached partition: add a rule for it, or \
                      drop it"
                 ),
-                legacy_text::look_alike_table(name, original),
             );
         }
     }
@@ -155,7 +149,6 @@ fn check_similar_tables(
                 "{name} is not covered by the rules, and its column {column} is named like an identifier: add a rule for the table if it \
                  holds personal data{filter_hint}"
             ),
-            legacy_text::identifier_column(name, column, discriminator),
         );
     }
     if snapshot.similar.timed_out {
@@ -199,7 +192,6 @@ fn check_external_copies(
                 "the store also has database {name}, which these rules do not cover: add it as a separate target with urlFrom, and then \
                  accept this omission for the current target"
             ),
-            legacy_text::database(name),
         );
     }
     let mut publications: BTreeMap<&str, (bool, Vec<&str>)> = BTreeMap::new();
@@ -225,7 +217,6 @@ fn check_external_copies(
                 "publication {publication} replicates {} to subscribers, which {retention}: {remedy}",
                 format_names(&tables)
             ),
-            legacy_text::publication(publication, &format_names(&tables), deletes),
         );
     }
     for subscribed in &snapshot.subscriptions {
@@ -237,7 +228,6 @@ fn check_external_copies(
                  a target",
                 subscribed.table_name, subscribed.subscription
             ),
-            legacy_text::subscription(&subscribed.subscription, &subscribed.table_name),
         );
     }
     let columns = snapshot.columns.iter().filter(|c| c.large_object);
@@ -255,7 +245,6 @@ fn check_external_copies(
                      from the lo extension)",
                     column.table_name, column.name
                 ),
-                legacy_text::large_objects(&column.table_name, &column.name),
             );
         }
     }
@@ -274,7 +263,6 @@ fn check_server_state(snapshot: &CatalogSnapshot, report: &mut ReportBuilder) {
             &format!("extension {name}"),
             format!("extension {name} stores statements with their values, which may include personal data: reset its statistics \
                      regularly"),
-            legacy_text::extension(name),
         );
     }
     if has_extension("pg_stat_statements") {
@@ -295,7 +283,6 @@ fn check_server_state(snapshot: &CatalogSnapshot, report: &mut ReportBuilder) {
                  drop the slot",
                 slot.name
             ),
-            legacy_text::replication_slot(&slot.name),
         );
     }
     if snapshot.old_prepared_transactions > 0 {
@@ -307,7 +294,6 @@ fn check_server_state(snapshot: &CatalogSnapshot, report: &mut ReportBuilder) {
                  pg_prepared_xacts, and commit them or roll them back",
                 snapshot.old_prepared_transactions
             ),
-            legacy_text::prepared_transactions(snapshot.old_prepared_transactions),
         );
     }
 }

@@ -32,6 +32,6 @@ pub fn derive_findings(snapshot: &CatalogSnapshot, rules: &[TableErasure]) -> Sc
 }
 
 #[cfg(test)]
-mod legacy_tests;
+mod omission_names;
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::snapshot::ListedTable;
-use crate::legacy_text;
 use crate::tenants::TenantSchemas;
 use domicile_api::rights_targets::TableErasure;
 use domicile_requests::model::{Finding, Severity};
@@ -142,18 +141,11 @@ impl ReportBuilder {
     /// Adds an omission, unless one about `object` exists. `object` is a stable name that does not
     /// depend on the message. For a table, it is the name as written in a workflow.
     ///
-    /// `spec.acceptedOmissions` can refer to three of the arguments, so their values must not
-    /// change: `object`, `legacy` (see [`legacy_text`]) and `kind`. `kind` names the summary that
-    /// stands for the omissions beyond the limit.
-    pub fn add_omission(
-        &mut self,
-        kind: &'static str,
-        object: &str,
-        detail: String,
-        legacy: String,
-    ) {
+    /// `spec.acceptedOmissions` can refer to `object` and `kind`, so their values must not change.
+    /// `kind` names the summary that stands for the omissions beyond the limit.
+    pub fn add_omission(&mut self, kind: &'static str, object: &str, detail: String) {
         let finding = Finding::new(Severity::Omission, detail).with_object(object);
-        self.add(kind, finding.with_legacy_detail(legacy));
+        self.add(kind, finding);
     }
 
     /// Builds the report, summarizing the findings of each kind that exceed the limit.
@@ -172,15 +164,7 @@ impl ReportBuilder {
                 let details = group.iter().map(|finding| finding.detail.clone());
                 blocking_messages.insert(kind, details.collect());
             }
-            if severity == Severity::Omission {
-                // Earlier releases listed fewer omissions, and users accepted the rest under the
-                // name of their summary.
-                for finding in group.iter_mut().skip(legacy_text::MAX_LISTED_PER_KIND) {
-                    finding.legacy_detail = Some(format!("more {kind}"));
-                }
-            }
-            let total = group.len();
-            let more = total.saturating_sub(MAX_FINDINGS_PER_KIND);
+            let more = group.len().saturating_sub(MAX_FINDINGS_PER_KIND);
             let skipped = || group.iter().skip(MAX_FINDINGS_PER_KIND);
             let blocks_erasure = skipped().any(|finding| finding.blocks_erasure);
             let deferrable = skipped().all(|finding| finding.deferrable);
@@ -192,9 +176,7 @@ impl ReportBuilder {
                     Severity::Omission => Finding {
                         blocks_erasure,
                         deferrable,
-                        ..summary
-                            .with_object(format!("more {kind}"))
-                            .with_legacy_detail(legacy_text::overflow(kind, total))
+                        ..summary.with_object(format!("more {kind}"))
                     },
                     Severity::Blocking | Severity::Advice => summary,
                 });

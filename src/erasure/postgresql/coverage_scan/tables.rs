@@ -7,7 +7,6 @@
 
 use super::report::{CoveredTables, ReportBuilder};
 use super::snapshot::{CatalogSnapshot, IncomingKey};
-use crate::legacy_text;
 use crate::postgresql::catalog::quote_table_name;
 use crate::postgresql::finding_kinds as kinds;
 use crate::rule_graph::{
@@ -128,13 +127,6 @@ fn check_unlisted_child(
                 "rows of {child_name} remain when the referenced rows of {parent_name} are deleted, and lose their link to the data \
                  subject (foreign key {name}): {}",
                 add_rule_advice(key, covered)
-            ),
-            legacy_text::unlinked_rows(
-                child_name,
-                parent_name,
-                name,
-                &key.columns,
-                covered.contains_name(parent_name),
             ),
         ),
         _ => report.add_message(

@@ -10,7 +10,6 @@ use crate::function_source::{
     FunctionDefinition, TableAccess, TableOperation, scan_source, table_accesses,
     writes_to_unknown_table,
 };
-use crate::legacy_text;
 use crate::postgresql::finding_kinds as kinds;
 use crate::postgresql::statements::quote_ident;
 use domicile_requests::model::{Finding, Severity};
@@ -77,7 +76,6 @@ pub fn check(snapshot: &CatalogSnapshot, covered: &CoveredTables<'_>, report: &m
                     "trigger {name} on {table} may prevent rows from being deleted, because its function can return NULL: change the \
                      function to return OLD for the worker's role"
                 ),
-                legacy_text::trigger_skips_deletion(name, table),
             );
         }
         if references.has_dynamic_table
@@ -88,8 +86,7 @@ pub fn check(snapshot: &CatalogSnapshot, covered: &CoveredTables<'_>, report: &m
                  them: add rules for those that hold personal data"
             );
             let finding = Finding::new(Severity::Omission, detail)
-                .with_object(format!("tables filled by trigger {name} of {table}"))
-                .with_legacy_detail(legacy_text::trigger_with_dynamic_sql(name, table));
+                .with_object(format!("tables filled by trigger {name} of {table}"));
             report.add(
                 "triggers that write to other tables",
                 if references.has_dynamic_table {
@@ -168,7 +165,6 @@ fn check_destination(
                  or change the trigger to omit personal data",
                 trigger.name, trigger.table_name
             ),
-            legacy_text::trigger_destination(&trigger.name, &trigger.table_name, accessed_table),
         );
     }
 }

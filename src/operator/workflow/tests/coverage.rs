@@ -206,35 +206,38 @@ fn honors_accepted_omissions_and_reports_unmatched_ones() {
 }
 
 #[test]
-fn acceptance_that_quotes_legacy_text_keeps_rules_complete() {
-    const LEGACY: &str = "trigger note fills it: list it";
+fn acceptance_that_quotes_a_former_text_is_reported_with_the_name_to_use() {
+    const FORMER_TEXT: &str = "trigger note fills it: list it";
     let mut cluster = cluster_with_requests(0);
-    // The finding arrives as JSON, as it does from the ledger.
+    // Ledgers have stored findings with both texts.
     let counts = json!({
         "at": "2027-01-01T00:00:00Z", "epochs": [], "requests": [], "steps": [],
         "findings": [{
             "target": "accounts", "region": "us-west", "weight": "leaves-out", "about": "audit.history",
-            "detail": "no rule covers the table", "legacyDetail": LEGACY,
+            "detail": "no rule covers the table", "legacyDetail": FORMER_TEXT,
         }],
     });
     let counts: LedgerCounts = serde_json::from_value(counts).unwrap();
     cluster.ledger.findings = LedgerSummary::from(&counts).findings;
-    let (status, _, message) = settled_condition(&mut cluster, RULES_COMPLETE);
+    let mut accept = |omission: &str| {
+        let accepted =
+            json!([{ "target": "accounts", "omission": omission, "reason": "NobodyInIt" }]);
+        cluster.update_workflow(|w| {
+            w.spec.accepted_omissions = serde_json::from_value(accepted).unwrap();
+        });
+        settled_condition(&mut cluster, RULES_COMPLETE)
+    };
+    let (status, _, message) = accept(FORMER_TEXT);
     assert_eq!(status, "False");
-    assert!(!message.contains(LEGACY), "{message}");
+    assert!(message.contains("omission `audit.history`"), "{message}");
+    assert!(message.contains(FORMER_TEXT), "{message}");
 
-    let accepted = json!([{ "target": "accounts", "omission": LEGACY, "reason": "NobodyInIt" }]);
-    cluster.update_workflow(|w| {
-        w.spec.accepted_omissions = serde_json::from_value(accepted).unwrap();
-    });
-    let (status, _, message) = settled_condition(&mut cluster, RULES_COMPLETE);
+    let (status, _, message) = accept("audit.history");
     assert_eq!(status, "True", "{message}");
     assert_eq!(
         message,
-        format!(
-            "all omissions are accepted in spec.acceptedOmissions: {LEGACY} in target accounts (reason: NobodyInIt). Coverage is \
-             heuristic for these targets, which have no dataMap: accounts"
-        )
+        "all omissions are accepted in spec.acceptedOmissions: audit.history in target accounts (reason: NobodyInIt). Coverage is \
+         heuristic for these targets, which have no dataMap: accounts"
     );
 }
 
