@@ -8,7 +8,6 @@
 //! spelling as the original erasure did. Errors and `Debug` output never contain an identifier.
 
 use crate::model::Identifiers;
-use crate::workflow_file::has_v3_fields;
 use anyhow::anyhow;
 use domicile_api::rights_targets::{OptOutPurpose, Resolution, TableErasure};
 use domicile_shared::encryption::{self, Keyring};
@@ -51,19 +50,9 @@ pub struct ErasureJournalEntry {
 impl ErasureJournalEntry {
     /// Encrypts the entry for an age recipient. Fails if `recipient` is not a valid public key.
     pub fn encrypt(&self, recipient: &str) -> anyhow::Result<Vec<u8>> {
-        let mut entry = serde_json::to_value(self)
+        let entry = serde_json::to_vec(self)
             .map_err(|_| anyhow!("failed to serialize the entry as JSON"))?;
-        // An older release must fail on these rules, instead of ignoring their fields and erasing other people.
-        if self.rules.iter().any(has_v3_fields)
-            && let Some(fields) = entry.as_object_mut()
-            && let Some(rules) = fields.remove("rules")
-        {
-            fields.insert("rulesV3".into(), rules);
-        }
-        Ok(encryption::encrypt(
-            recipient,
-            entry.to_string().as_bytes(),
-        )?)
+        Ok(encryption::encrypt(recipient, &entry)?)
     }
 
     /// Decrypts and parses an entry. Fails if no key matches or the content is invalid.
@@ -109,5 +98,13 @@ mod tests {
         };
         assert_eq!(decrypt(&key).unwrap(), entry);
         assert!(decrypt(&other).is_err());
+    }
+
+    #[test]
+    fn stored_entry_with_the_key_rules_v3_loads() {
+        let stored =
+            r#"{"people": [], "rulesV3": [{"table": "customer", "where": {"id": "id"}}]}"#;
+        let entry: ErasureJournalEntry = serde_json::from_str(stored).unwrap();
+        assert_eq!(entry.rules[0].table, "customer");
     }
 }

@@ -2,9 +2,7 @@
 //! privacy laws, the targets and the address of the ledger. The operator writes the file, and gateways
 //! and workers read it.
 //!
-//! Unknown fields are ignored, because a pod may be older than the operator. Ignoring a field of a
-//! target would be unsafe, so targets with newer fields are hidden from older pods: see
-//! [`Workflow::to_json`].
+//! Unknown fields are ignored, because a pod may be older than the operator.
 //!
 //! The file contains no secrets. Credentials are mounted as separate files.
 
@@ -24,9 +22,8 @@ use crate::model::PrivacyRequestKind;
 use domicile_api::authentication::OAuthClient;
 use domicile_api::rights_desk::RequestKind;
 use domicile_api::rights_mail::{MailHeader, MailSpec, SendGridSpec};
-use domicile_api::rights_targets::{self, RulesFile, TableErasure};
+use domicile_api::rights_targets::{self, TableErasure};
 use domicile_api::rights_workflow::{AcceptedOmission, FormerIdentifier, NobodyFound, Regime};
-use domicile_api::schema_pattern::SchemaPattern;
 use domicile_rules::deadlines::may_require_approval;
 use domicile_shared::postgres::StoreDatabase;
 
@@ -154,31 +151,13 @@ pub struct LostKeys {
     pub accepted_at: Timestamp,
 }
 
-/// The key in `workflow.json` for the targets that older pods, which know only format 1 of the
-/// file, must not see. See `Workflow::to_json`.
-pub const V2_KEY: &str = "v2";
-
-/// The real revision and targets of a workflow in which a target [uses format
-/// 2](Target::uses_v2_features).
-#[derive(Serialize, Deserialize)]
-struct V2Section {
-    revision: i64,
-    targets: Vec<Target>,
-}
-
-/// Like [`V2_KEY`], for a workflow with a data map, a content scan, newer fields of rules or a large set of rules.
-pub const V3_KEY: &str = "v3";
-/// Returns whether an older release would run the rule with another join.
-pub(crate) fn has_v3_fields(rule: &TableErasure) -> bool {
-    rule.parent_key.is_some() || rule.has_embedded_key() || rule.ignore_other_references
-}
-
 /// Longer target lists are compressed, because a ConfigMap holds only 1 MiB.
 const MAX_PLAIN_TARGETS_BYTES: usize = 64 << 10;
 const MAX_TARGETS_BYTES: u64 = 64 << 20;
 
+/// The part of `workflow.json` that holds the revision and the targets.
 #[derive(Serialize, Deserialize)]
-struct V3Section {
+struct TargetsSection {
     revision: i64,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     targets: Vec<Target>,
@@ -187,50 +166,50 @@ struct V3Section {
     compressed: Option<String>,
 }
 
-impl V3Section {
+impl TargetsSection {
     fn new(revision: i64, targets: Vec<Target>) -> io::Result<Self> {
         let json = serde_json::to_vec(&targets)?;
-        let mut section = Self {
+        if json.len() <= MAX_PLAIN_TARGETS_BYTES {
+            return Ok(Self {
+                revision,
+                targets,
+                compressed: None,
+            });
+        }
+        let mut bytes = Vec::new();
+        GzEncoder::new(&json[..], Compression::default()).read_to_end(&mut bytes)?;
+        Ok(Self {
             revision,
-            targets,
-            compressed: None,
-        };
-        if json.len() > MAX_PLAIN_TARGETS_BYTES {
-            let mut bytes = Vec::new();
-            GzEncoder::new(&json[..], Compression::default()).read_to_end(&mut bytes)?;
-            (section.targets, section.compressed) =
-                (Vec::new(), Some(BASE64_STANDARD.encode(bytes)));
-        }
-        Ok(section)
-    }
-
-    fn decompress(mut self) -> io::Result<V2Section> {
-        if let Some(text) = self.compressed {
-            let (bytes, mut json) = (
-                BASE64_STANDARD.decode(text).map_err(io::Error::other)?,
-                Vec::new(),
-            );
-            GzDecoder::new(&bytes[..])
-                .take(MAX_TARGETS_BYTES)
-                .read_to_end(&mut json)?;
-            self.targets = serde_json::from_slice(&json)?;
-        }
-        Ok(V2Section {
-            revision: self.revision,
-            targets: self.targets,
+            targets: Vec::new(),
+            compressed: Some(BASE64_STANDARD.encode(bytes)),
         })
     }
+
+    fn into_targets(self) -> io::Result<Vec<Target>> {
+        let Some(text) = self.compressed else {
+            return Ok(self.targets);
+        };
+        let bytes = BASE64_STANDARD.decode(text).map_err(io::Error::other)?;
+        let mut json = Vec::new();
+        GzDecoder::new(&bytes[..])
+            .take(MAX_TARGETS_BYTES)
+            .read_to_end(&mut json)?;
+        Ok(serde_json::from_slice(&json)?)
+    }
 }
+
+/// The JSON pointer of the revision in `workflow.json`.
+pub const REVISION_POINTER: &str = "/v3/revision";
 
 /// The layout of `workflow.json`.
 #[derive(Serialize, Deserialize)]
 struct WorkflowFile {
     #[serde(flatten)]
-    v1: Workflow,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    v2: Option<V2Section>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    v3: Option<V3Section>,
+    workflow: Workflow,
+    /// Overrides the revision and the targets of `workflow`. The operator keeps the stored file of an
+    /// invalid workflow, in which this section can have another key or be absent.
+    #[serde(rename = "v3", alias = "v2")]
+    section: Option<TargetsSection>,
 }
 
 impl Workflow {
@@ -283,45 +262,28 @@ impl Workflow {
     }
 
     /// Serializes the workflow as `workflow.json`.
-    ///
-    /// Old and new pods read the same file during a rolling upgrade, and old pods ignore unknown
-    /// fields. Targets that [use format 2](Target::uses_v2_features) therefore appear only under
-    /// [`V2_KEY`]. An old worker sees them as removed and stops processing them. It also sees
-    /// revision 0, so it does not publish its incomplete target list to the ledger, and requests
-    /// keep waiting for the hidden targets. If an old gateway submits a request without their
-    /// steps, the ledger adds them.
     pub fn to_json(&self) -> serde_json::Result<String> {
-        let mut v1 = self.clone();
-        if self.targets.iter().any(Target::uses_v3_features) {
-            let v3 = V3Section::new(
-                std::mem::take(&mut v1.revision),
-                std::mem::take(&mut v1.targets),
-            );
-            let (v2, v3) = (None, Some(v3.map_err(serde_json::Error::io)?));
-            return serde_json::to_string_pretty(&WorkflowFile { v1, v2, v3 });
-        }
-        // Resolution can leave a request without identifiers that old workers expect at any target.
-        v1.targets
-            .retain(|target| self.resolve.is_none() && !target.uses_v2_features());
-        let v2 = (v1.targets.len() < self.targets.len()).then(|| V2Section {
-            revision: std::mem::take(&mut v1.revision),
-            targets: self.targets.clone(),
-        });
-        serde_json::to_string_pretty(&WorkflowFile { v1, v2, v3: None })
+        let mut workflow = self.clone();
+        let revision = std::mem::take(&mut workflow.revision);
+        let targets = std::mem::take(&mut workflow.targets);
+        let section = TargetsSection::new(revision, targets).map_err(serde_json::Error::io)?;
+        serde_json::to_string_pretty(&WorkflowFile {
+            workflow,
+            section: Some(section),
+        })
     }
 
-    /// Parses `workflow.json` in any format.
+    /// Parses `workflow.json`.
     pub fn from_json(text: &str) -> serde_json::Result<Self> {
-        let WorkflowFile { v1, v2, v3 } = serde_json::from_str(text)?;
-        let v3 = v3.map(V3Section::decompress).transpose();
-        Ok(match v3.map_err(serde_json::Error::io)?.or(v2) {
-            Some(V2Section { revision, targets }) => Self {
-                revision,
-                targets,
-                ..v1
-            },
-            None => v1,
-        })
+        let WorkflowFile {
+            mut workflow,
+            section,
+        } = serde_json::from_str(text)?;
+        if let Some(section) = section {
+            workflow.revision = section.revision;
+            workflow.targets = section.into_targets().map_err(serde_json::Error::io)?;
+        }
+        Ok(workflow)
     }
 
     /// Returns the accepted key losses, which may have left open requests unreadable.
@@ -366,40 +328,6 @@ impl Target {
             System::PostgreSql { erase, .. } | System::MySql { erase, .. } => erase,
             _ => &[],
         }
-    }
-
-    /// Returns whether the target uses a field that format 1 workers (commit 19dc5ed and earlier)
-    /// would ignore. Every new field that changes how a target is erased or exported must be
-    /// checked here.
-    #[must_use]
-    pub fn uses_v2_features(&self) -> bool {
-        let is_v2 = |rule: &TableErasure| {
-            !rule.referenced_by.is_empty() || SchemaPattern::split(&rule.table).is_some()
-        };
-        let is_cloud_bucket = matches!(&self.system, System::S3(store) if store.workload_identity || !store.provider.is_s3());
-        // Format 1 workers find the CA among the mounted files.
-        let login = TargetLogin {
-            ca: false,
-            ..self.login.clone()
-        };
-        !self.withhold.is_empty()
-            || !login.is_unset()
-            || is_cloud_bucket
-            || matches!(self.system, System::Redis { managed: true, .. })
-            || self.table_rules().iter().any(is_v2)
-            || self.system.is_manual()
-            || self.system.handles(RequestKind::OptOut)
-            || self.system.handles(RequestKind::Correction)
-            || !self.system.retain_rules().is_empty()
-    }
-
-    /// Returns whether format 2 workers (commit 62968f6f) would ignore a field of the target, or its rules
-    /// may need compression.
-    fn uses_v3_features(&self) -> bool {
-        self.system.data_map().is_some()
-            || self.system.content_scan().is_some()
-            || self.table_rules().len() > RulesFile::MAX_INLINE_RULES
-            || self.table_rules().iter().any(has_v3_fields)
     }
 
     /// Returns a digest of the target's rules (which select a data subject's data) and of the
@@ -474,41 +402,28 @@ mod tests {
     }
 
     #[test]
-    fn format_1_readers_see_neither_a_v2_target_nor_a_revision() {
+    fn file_has_the_revision_and_the_targets_in_one_section() {
         let workflow = workflow(&["*"]);
         let text = workflow.to_json().unwrap();
-        // Format 1 pods deserialize the top level and ignore unknown keys.
-        let old: Workflow = serde_json::from_str(&text).unwrap();
-        assert_eq!((old.revision, &*old.targets), (0, &workflow.targets[1..]));
+        let file: serde_json::Value = serde_json::from_str(&text).unwrap();
+        assert_eq!(file.pointer(REVISION_POINTER), Some(&json!(7)));
+        assert_eq!(file["v3"]["targets"], json!(workflow.targets));
         assert_eq!(Workflow::from_json(&text).unwrap(), workflow);
     }
 
     #[test]
-    fn file_is_unchanged_without_v2_features() {
-        let workflow = workflow(&[]);
-        let text = workflow.to_json().unwrap();
-        assert_eq!(text, serde_json::to_string_pretty(&workflow).unwrap());
-        assert!(!text.contains("withhold"), "{text}");
-        assert_eq!(Workflow::from_json(&text).unwrap(), workflow);
+    fn stored_files_of_earlier_layouts_load() {
+        let workflow = workflow(&["*"]);
+        let mut file = json!(workflow);
+        assert_eq!(Workflow::from_json(&file.to_string()).unwrap(), workflow);
+        file["v2"] = json!({"revision": 7, "targets": workflow.targets});
+        file["revision"] = json!(0);
+        file["targets"] = json!(workflow.targets[1..]);
+        assert_eq!(Workflow::from_json(&file.to_string()).unwrap(), workflow);
     }
 
     #[test]
-    fn referenced_by_and_schema_patterns_are_v2_features() {
-        for (rule, expected) in [
-            (json!({"table": "shop.a", "where": {"id": "id"}}), false),
-            (json!({"table": "tenant_*.a", "where": {"id": "id"}}), true),
-            (json!({"table": "a", "referencedBy": {"a_id": "b"}}), true),
-        ] {
-            let system = json!({"type": "PostgreSQL", "erase": [rule]});
-            let target =
-                json!({"name": "a", "regions": ["r"], "login": {"ca": true}, "system": system});
-            let target: Target = serde_json::from_value(target).unwrap();
-            assert_eq!(target.uses_v2_features(), expected, "{rule}");
-        }
-    }
-
-    #[test]
-    fn other_operations_change_the_digest_and_are_hidden_from_format_1() {
+    fn other_operations_change_the_digest() {
         let rules = json!([{"table": "a", "where": {"id": "id"}, "purposes": ["sale"], "set": {"b": 1}, "basis": "c"}]);
         let database = json!({"type": "MySQL", "erase": rules});
         let service = json!({"type": "Webhook", "eraseUrl": "a", "probeUrl": "b", "identifiers": ["id"], "timeoutSeconds": 1});
@@ -521,9 +436,6 @@ mod tests {
             let mut system = plain.clone();
             system[field] = value.clone();
             assert_ne!(digest_of(&system), digest_of(plain), "{field}");
-            let target = json!({"name": "a", "regions": ["r"], "system": system});
-            let target: Target = serde_json::from_value(target).unwrap();
-            assert!(target.uses_v2_features(), "{field}");
         }
     }
 

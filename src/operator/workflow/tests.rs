@@ -353,16 +353,12 @@ fn config_revision_increases_across_edits_and_recreation() {
 }
 
 #[test]
-fn target_with_withhold_is_hidden_from_old_pods() {
+fn withhold_reaches_the_pods_and_a_revision_does_not_replace_them() {
     let mut cluster = settled_cluster();
     cluster.update_workflow(|w| w.spec.targets[0].withhold = vec!["*".into()]);
     cluster.settle();
     let config = workflow_config(&cluster);
     assert_eq!(config.targets[0].withhold, ["*"]);
-    let map = &cluster.observed.children[&(ChildKind::ConfigMap, names::config("consumers"))];
-    let text = map.data["data"]["workflow.json"].as_str().unwrap();
-    let old: workflow_file::Workflow = serde_json::from_str(text).unwrap();
-    assert_eq!((old.revision, &*old.targets), (0, &config.targets[1..]));
 
     // A new revision alone must not replace the pods.
     let gateway = (ChildKind::Deployment, names::gateway("consumers"));

@@ -19,11 +19,11 @@ use crate::store::node_affinity::NodeRequirements;
 use domicile_api::names::rights::{self as names, paths};
 use domicile_api::names::{HTTP_PORT, HTTP_PORT_NAME};
 use domicile_api::privacy_data_store::Resources;
-use domicile_api::rights_targets::{Target, TargetLogin, files};
+use domicile_api::rights_targets::{Target, files};
 use domicile_api::rights_workflow::WorkerPool;
 use domicile_api::{RightsWorkflow, labels};
 use domicile_cloud::environment::SERVICE_ACCOUNT_VARIABLE;
-use domicile_requests::workflow_file::{V2_KEY, V3_KEY};
+use domicile_requests::workflow_file::REVISION_POINTER;
 
 /// The name of the HTTPS port of the gateway and the desk.
 pub const HTTPS_PORT_NAME: &str = "https";
@@ -32,9 +32,6 @@ pub const HTTPS_PORT_NAME: &str = "https";
 const CONFIG_HASH_ANNOTATION: &str = "domicile.dev/config-hash";
 /// Marks the pods that accept the workflow's own token audience and use the ledger's own login.
 pub const OWN_LOGINS_ANNOTATION: &str = "domicile.dev/own-logins";
-/// The configuration field that increases with every spec change, even one that does not affect the
-/// pods. It is excluded from the hash, because the pods reload it themselves.
-const REVISION_FIELD: &str = "revision";
 /// The user ID that the image's processes run as.
 const RUN_AS_USER: i64 = 65532;
 /// The time that a terminating gateway has to finish in-flight requests.
@@ -235,28 +232,10 @@ pub(super) fn deployment(
 
 fn config_hash(config: &str) -> String {
     let mut content: Value = serde_json::from_str(config).unwrap_or_else(|_| json!(config));
-    if let Value::Object(fields) = &mut content {
-        fields.remove(REVISION_FIELD);
-        for key in [V2_KEY, V3_KEY] {
-            if let Some(Value::Object(section)) = fields.get_mut(key) {
-                section.remove(REVISION_FIELD);
-            }
-        }
-    }
-    // `login.ca` repeats what the pod's volumes show, and earlier releases did not hash it.
-    let only_ca = json!(TargetLogin {
-        ca: true,
-        ..TargetLogin::default()
-    });
-    for pointer in ["/targets".to_owned(), format!("/{V2_KEY}/targets")] {
-        let targets = content.pointer_mut(&pointer).and_then(Value::as_array_mut);
-        for target in targets
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_object_mut)
-        {
-            target.retain(|field, value| field != "login" || *value != only_ca);
-        }
+    // The revision increases with every spec change, even one that does not affect the pods, and
+    // the pods reload it themselves.
+    if let Some(revision) = content.pointer_mut(REVISION_POINTER) {
+        revision.take();
     }
     manifests::hash(&content)
 }
@@ -488,22 +467,4 @@ pub fn with_default_replicas(mut value: Value, replicas: i32) -> Value {
         spec.entry("replicas").or_insert_with(|| json!(replicas));
     }
     value
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ca_alone_does_not_change_the_config_hash() {
-        let hash =
-            |target: Value| config_hash(&json!({ V2_KEY: { "targets": [target] } }).to_string());
-        let mut login = TargetLogin {
-            ca: true,
-            ..TargetLogin::default()
-        };
-        assert_eq!(hash(json!({ "login": login })), hash(json!({})));
-        login.api_key = true;
-        assert_ne!(hash(json!({ "login": login })), hash(json!({})));
-    }
 }

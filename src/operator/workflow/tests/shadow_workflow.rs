@@ -48,7 +48,7 @@ fn uses_only_the_drill_database() {
     let cluster = shadow_cluster();
     let config = &cluster.observed.children[&(ChildKind::ConfigMap, names::config(RUN_NAME))];
     let text = config.data["data"]["workflow.json"].as_str().unwrap();
-    let config: workflow_file::Workflow = serde_json::from_str(text).unwrap();
+    let config = workflow_file::Workflow::from_json(text).unwrap();
     assert_eq!(config.ledger.name, RUN_NAME);
     let [target] = &config.targets[..] else {
         panic!("{:?}", config.targets)

@@ -95,7 +95,7 @@ fn reports_retained_volumes_and_passes_them_to_workers() {
     let mut files = cluster.observed.children.values();
     let file = files.find_map(|o| o.data["data"]["workflow.json"].as_str());
     let file: serde_json::Value = serde_json::from_str(file.unwrap()).unwrap();
-    let store = &file["targets"][0]["system"]["store"];
+    let store = &file["v3"]["targets"][0]["system"]["store"];
     assert_eq!(store["keptVolumes"], serde_json::json!(["main-3"]));
 }
 
