@@ -12,8 +12,7 @@ use domicile_ledger::compliance_metrics::{LimitScope, RequestTally};
 use domicile_requests::model::PrivacyRequestKind;
 use domicile_requests::outcome::Disposition;
 
-use crate::legacy_text::Labels;
-use crate::ui_text;
+use crate::{audit_events, ui_text};
 
 /// The request types, in column order.
 pub const REQUEST_KINDS: [PrivacyRequestKind; 4] = [
@@ -51,7 +50,7 @@ pub struct MetricsRow {
 /// Returns a report for all requests, followed by one report per law. Omits the first if there is
 /// only one law. The tallies for all requests have an empty `law`.
 #[must_use]
-pub fn build_reports(tallies: &[RequestTally], labels: Labels) -> Vec<MetricsReport> {
+pub fn build_reports(tallies: &[RequestTally]) -> Vec<MetricsReport> {
     let mut laws: BTreeMap<&str, LawTallies<'_>> = BTreeMap::new();
     // A resubmitted request counts only once.
     for tally in tallies
@@ -78,12 +77,12 @@ pub fn build_reports(tallies: &[RequestTally], labels: Labels) -> Vec<MetricsRep
                 Vec::from_iter(requests.iter().copied().filter(|t| t.limit_scope.is_some()));
             let limits = (!limits.is_empty()).then(|| MetricsReport {
                 title: format!("{title}: requests to limit"),
-                rows: LawTallies(limits).rows(labels),
+                rows: LawTallies(limits).rows(),
             });
             requests.retain(|t| t.limit_scope != Some(LimitScope::Only));
             std::iter::once(MetricsReport {
                 title,
-                rows: LawTallies(requests).rows(labels),
+                rows: LawTallies(requests).rows(),
             })
             .chain(limits)
         });
@@ -95,9 +94,9 @@ pub fn build_reports(tallies: &[RequestTally], labels: Labels) -> Vec<MetricsRep
 struct LawTallies<'a>(Vec<&'a RequestTally>);
 
 impl LawTallies<'_> {
-    fn rows(&self, labels: Labels) -> Vec<MetricsRow> {
+    fn rows(&self) -> Vec<MetricsRow> {
         let disposition_row = |disposition| {
-            self.count_row(labels.outcome(disposition), move |t| {
+            self.count_row(ui_text::disposition_label(disposition), move |t| {
                 t.disposition == disposition
             })
         };
@@ -106,12 +105,12 @@ impl LawTallies<'_> {
             disposition_row(Disposition::Complied),
             disposition_row(Disposition::PartlyComplied),
         ];
-        rows.extend(self.retention_rows(labels));
+        rows.extend(self.retention_rows());
         rows.extend([
             disposition_row(Disposition::NoMatch),
             disposition_row(Disposition::Refused),
         ]);
-        rows.extend(self.denial_rows(labels));
+        rows.extend(self.denial_rows());
         rows.extend(
             [
                 Disposition::Withdrawn,
@@ -123,8 +122,8 @@ impl LawTallies<'_> {
         rows.push(self.count_row("closed without a recorded response", |t| {
             FINAL_DISPOSITIONS.contains(&t.disposition) && t.days.is_none()
         }));
-        rows.push(self.response_time_row(&labels.response_days("median"), median));
-        rows.push(self.response_time_row(&labels.response_days("mean"), mean));
+        rows.push(self.response_time_row("median days to respond", median));
+        rows.push(self.response_time_row("mean days to respond", mean));
         let needs_response = |t: &RequestTally| {
             FINAL_DISPOSITIONS.contains(&t.disposition) || t.disposition == Disposition::Open
         };
@@ -133,7 +132,7 @@ impl LawTallies<'_> {
     }
 
     /// Returns one row for each legal ground on which data was retained.
-    fn retention_rows(&self, labels: Labels) -> Vec<MetricsRow> {
+    fn retention_rows(&self) -> Vec<MetricsRow> {
         let partial = self
             .0
             .iter()
@@ -141,7 +140,7 @@ impl LawTallies<'_> {
         let grounds: BTreeSet<&String> = partial.flat_map(|t| &t.grounds).collect();
         let to_row = |ground: &String| MetricsRow {
             is_detail: true,
-            ..self.count_row(labels.retained(ground), |t| {
+            ..self.count_row(format!("data retained: {ground}"), |t| {
                 t.disposition == Disposition::PartlyComplied && t.grounds.contains(ground)
             })
         };
@@ -149,7 +148,7 @@ impl LawTallies<'_> {
     }
 
     /// Returns one row for each combination of denial reason and legal grounds.
-    fn denial_rows(&self, labels: Labels) -> Vec<MetricsRow> {
+    fn denial_rows(&self) -> Vec<MetricsRow> {
         let refused = self
             .0
             .iter()
@@ -157,10 +156,13 @@ impl LawTallies<'_> {
         let reasons: BTreeSet<_> = refused.map(|t| (&t.reason, &t.grounds)).collect();
         let to_row = |(reason, grounds): (&Option<String>, &Vec<String>)| MetricsRow {
             is_detail: true,
-            ..self.count_row(labels.denied(reason.as_deref(), grounds), |t| {
-                t.disposition == Disposition::Refused
-                    && (&t.reason, &t.grounds) == (reason, grounds)
-            })
+            ..self.count_row(
+                audit_events::denial_label(reason.as_deref(), grounds),
+                |t| {
+                    t.disposition == Disposition::Refused
+                        && (&t.reason, &t.grounds) == (reason, grounds)
+                },
+            )
         };
         reasons.into_iter().map(to_row).collect()
     }
@@ -299,7 +301,7 @@ mod tests {
             },
             late,
         ];
-        let reports = build_reports(&tallies, Labels::Standard);
+        let reports = build_reports(&tallies);
         let [report] = &*reports else {
             panic!("{reports:?}")
         };
@@ -335,7 +337,7 @@ mod tests {
             let tallies = laws
                 .iter()
                 .map(|law| tally(law, Disposition::Complied, 1, 1));
-            let reports = build_reports(&tallies.collect::<Vec<_>>(), Labels::Standard).into_iter();
+            let reports = build_reports(&tallies.collect::<Vec<_>>()).into_iter();
             reports.map(|report| report.title).collect::<Vec<_>>()
         };
         assert_eq!(titles(&["", "uk-gdpr"]), [ui_text::law_title("uk-gdpr")]);

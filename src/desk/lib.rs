@@ -12,8 +12,7 @@
 //! - [`metrics`]: Prometheus metrics and health probes
 //! - [`pages`]: routes and handlers
 //! - `available_actions`: the actions that a user can take on a request
-//! - `compliance_metrics`, `register`: the yearly reports; `legacy_text`: the default terms of
-//!   their CSV files
+//! - `compliance_metrics`, `register`: the yearly reports
 //! - `ui_text`, `email_status`, `evidence`, `audit_events`: text formatting
 //!
 //! The desk is stateless apart from a cached task list, so any number of replicas can run. It never
@@ -35,7 +34,6 @@ mod available_actions;
 mod compliance_metrics;
 mod email_status;
 mod evidence;
-mod legacy_text;
 mod register;
 mod ui_text;
 

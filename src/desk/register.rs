@@ -9,8 +9,7 @@ use domicile_requests::outcome::Disposition;
 use jiff::Timestamp;
 
 use crate::dates::DeadlineContext;
-use crate::legacy_text::Labels;
-use crate::ui_text;
+use crate::{audit_events, ui_text};
 
 #[must_use]
 pub fn deadline_context(request: &RegisterEntry) -> DeadlineContext<'_> {
@@ -24,10 +23,7 @@ pub fn deadline_context(request: &RegisterEntry) -> DeadlineContext<'_> {
 
 /// Returns the cells for one request, in the order of `ui_text::REGISTER_COLUMNS`.
 #[must_use]
-pub fn register_row(
-    request: &RegisterEntry,
-    labels: Labels,
-) -> [String; ui_text::REGISTER_COLUMNS.len()] {
+pub fn register_row(request: &RegisterEntry) -> [String; ui_text::REGISTER_COLUMNS.len()] {
     let laws = request.regimes.iter().map(|id| ui_text::law_title(id));
     let laws: Vec<String> = laws.collect();
     let extension = request.extension_reason.as_ref();
@@ -36,10 +32,10 @@ pub fn register_row(
     [
         request.id.to_string(),
         context.receipt_date().to_string(),
-        labels.channel(request.channel).to_owned(),
+        ui_text::channel_label(request.channel).to_owned(),
         match request.appeal_of {
             Some(original) => format!("appeal of {original}"),
-            None => labels.kind(request.kind),
+            None => request.kind.to_string(),
         },
         laws.join("; "),
         context
@@ -47,8 +43,8 @@ pub fn register_row(
             .to_string(),
         extension.map(|r| r.replace('-', " ")).unwrap_or_default(),
         request.closed_at.map(format_csv_time).unwrap_or_default(),
-        labels.outcome(request.disposition).to_owned(),
-        denial_reason(request, labels).to_owned(),
+        ui_text::disposition_label(request.disposition).to_owned(),
+        denial_reason(request).to_owned(),
         request.grounds.join("; "),
         request.days.map(|d| d.to_string()).unwrap_or_default(),
         if request.late { "late" } else { "" }.to_owned(),
@@ -63,9 +59,11 @@ pub fn register_row(
 }
 
 /// Returns an empty string unless the request was denied.
-fn denial_reason(request: &RegisterEntry, labels: Labels) -> &str {
+fn denial_reason(request: &RegisterEntry) -> &str {
     match request.disposition {
-        Disposition::Refused => labels.reason(request.reason.as_deref().unwrap_or_default()),
+        Disposition::Refused => {
+            audit_events::denial_reason_label(request.reason.as_deref().unwrap_or_default())
+        }
         _ => "",
     }
 }

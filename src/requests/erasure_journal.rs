@@ -102,8 +102,7 @@ mod tests {
 
     #[test]
     fn stored_entry_with_the_key_rules_v3_loads() {
-        let stored =
-            r#"{"people": [], "rulesV3": [{"table": "customer", "where": {"id": "id"}}]}"#;
+        let stored = r#"{"people": [], "rulesV3": [{"table": "customer", "where": {"id": "id"}}]}"#;
         let entry: ErasureJournalEntry = serde_json::from_str(stored).unwrap();
         assert_eq!(entry.rules[0].table, "customer");
     }

@@ -16,10 +16,8 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use tracing::warn;
 
-use super::notice::Notice;
 use super::{Freshness, Page, Tab, UserExtension, bad_request, forbidden, ledger_unavailable};
 use crate::compliance_metrics::{MetricsReport, REQUEST_KINDS, build_reports};
-use crate::legacy_text::Labels;
 use crate::state::Desk;
 use crate::ui_text;
 use crate::user::User;
@@ -38,27 +36,6 @@ pub(super) fn parse_year(desk: &Desk, uri: &Uri) -> Option<(i16, ReportingYear)>
     Some((year, ReportingYear::new(year, &desk.workflow.regimes)?))
 }
 
-#[derive(Deserialize)]
-struct LabelsQuery {
-    labels: Option<String>,
-}
-
-/// Returns the wording (legacy or standard) that the `labels` parameter selects for a CSV file, or
-/// the response that rejects the URL.
-pub(super) fn csv_labels(uri: &Uri) -> Result<Labels, Box<Response>> {
-    match Query::<LabelsQuery>::try_from_uri(uri).map(|Query(query)| query.labels) {
-        Ok(None) => Ok(Labels::Legacy),
-        Ok(Some(value)) if value == "standard" => Ok(Labels::Standard),
-        _ => {
-            let notice = Notice::new("Invalid labels parameter").paragraph(
-                "The only supported value is labels=standard, which makes the CSV file use the same terms as the desk. Omit the \
-                 parameter to get the legacy headings and values.",
-            );
-            Err(Box::new(notice.respond(StatusCode::BAD_REQUEST)))
-        }
-    }
-}
-
 #[derive(Template)]
 #[template(path = "figures.html")]
 struct MetricsPage {
@@ -74,7 +51,7 @@ pub(super) async fn page(
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    let (year, reports) = match load_reports(&desk, &user, &uri, Labels::Standard).await {
+    let (year, reports) = match load_reports(&desk, &user, &uri).await {
         Ok(loaded) => loaded,
         Err(rejection) => return *rejection,
     };
@@ -100,16 +77,12 @@ pub(super) async fn download_csv(
     Extension(user): UserExtension,
     uri: Uri,
 ) -> Response {
-    let labels = match csv_labels(&uri) {
-        Ok(labels) => labels,
-        Err(rejection) => return *rejection,
-    };
-    let (year, reports) = match load_reports(&desk, &user, &uri, labels).await {
+    let (year, reports) = match load_reports(&desk, &user, &uri).await {
         Ok(loaded) => loaded,
         Err(rejection) => return *rejection,
     };
     let headings = ["law", "requests"].map(str::to_owned).into_iter();
-    let headings = headings.chain(REQUEST_KINDS.map(|kind| labels.kind(kind)));
+    let headings = headings.chain(REQUEST_KINDS.map(|kind| kind.to_string()));
     let mut rows = vec![headings.collect::<Vec<_>>()];
     for report in reports {
         for row in report.rows {
@@ -131,7 +104,6 @@ async fn load_reports(
     desk: &Desk,
     user: &User,
     uri: &Uri,
-    labels: Labels,
 ) -> Result<(i16, Vec<MetricsReport>), Box<Response>> {
     if !user.permissions.list {
         return Err(Box::new(forbidden(desk, user, "list")));
@@ -144,7 +116,7 @@ async fn load_reports(
         .compliance_metrics(&year)
         .await
         .map_err(|e| ledger_unavailable(&e))?;
-    Ok((year_number, build_reports(&tallies, labels)))
+    Ok((year_number, build_reports(&tallies)))
 }
 
 /// Returns `body` as an attachment named `{name}.csv`.

@@ -22,13 +22,12 @@ use serde::Deserialize;
 use tracing::warn;
 use uuid::Uuid;
 
-use super::compliance_metrics::{csv_labels, csv_response, parse_year};
+use super::compliance_metrics::{csv_response, parse_year};
 use super::{
     Freshness, LEDGER_TIMEOUT, Page, Tab, UserExtension, bad_request, forbidden, ledger_unavailable,
 };
 use crate::audit_events::denial_label;
 use crate::dates::format_date;
-use crate::legacy_text::Labels;
 use crate::register::{deadline_context, register_row};
 use crate::state::Desk;
 use crate::ui_text::{self, short_reference};
@@ -133,10 +132,6 @@ pub(super) async fn download_csv(
     let Some((year_number, year)) = parse_year(&desk, &uri) else {
         return bad_request("/register");
     };
-    let labels = match csv_labels(&uri) {
-        Ok(labels) => labels,
-        Err(rejection) => return *rejection,
-    };
     let first = match read_batch(&desk, &year, None).await {
         Ok(first) => first,
         Err(e) => return ledger_unavailable(&e),
@@ -148,7 +143,7 @@ pub(super) async fn download_csv(
     let chunks = try_unfold((Some(first), true), move |(batch, is_first)| {
         let (desk, year) = (desk.clone(), year.clone());
         progress.record_progress();
-        async move { next_csv_chunk(&desk, &year, labels, batch, is_first).await }
+        async move { next_csv_chunk(&desk, &year, batch, is_first).await }
     });
     let mut response = csv_response(&name, Body::from_stream(chunks));
     response.extensions_mut().insert(delivery);
@@ -162,7 +157,6 @@ type StreamState = (Option<RegisterPage>, bool);
 async fn next_csv_chunk(
     desk: &Desk,
     year: &ReportingYear,
-    labels: Labels,
     batch: Option<RegisterPage>,
     is_first: bool,
 ) -> io::Result<Option<(String, StreamState)>> {
@@ -172,15 +166,12 @@ async fn next_csv_chunk(
     let mut text = String::new();
     if is_first {
         text.push_str(csv_export::UTF8_BOM);
-        text.push_str(&csv_export::encode_rows([labels
-            .register_columns()
-            .map(str::to_owned)])?);
+        text.push_str(&csv_export::encode_rows([
+            ui_text::REGISTER_COLUMNS.map(str::to_owned)
+        ])?);
     }
     text.push_str(&csv_export::encode_rows(
-        batch
-            .entries
-            .iter()
-            .map(|request| register_row(request, labels)),
+        batch.entries.iter().map(register_row),
     )?);
     let next_batch = match batch.next {
         Some(after) => {

@@ -122,39 +122,37 @@ async fn annual_metrics_are_correct_and_survive_request_purge() {
 
         let page = history.fixture.get("/figures?year=2020").await;
         assert_eq!(page.status, 200, "{page:?}");
-        assert!(page.text.contains("\"/figures.csv?year=2020&amp;labels=standard\""), "{}", page.text);
-        let default_csv = history.fixture.get("/figures.csv?year=2020").await;
+        assert!(page.text.contains("\"/figures.csv?year=2020\""), "{}", page.text);
+        let csv = history.fixture.get("/figures.csv?year=2020").await;
         let standard = history.fixture.get("/figures.csv?year=2020&labels=standard").await;
-        assert!(default_csv.text.starts_with("\u{feff}law,requests,deletion,copy of their data,correction,opt-out\n"), "{}", default_csv.text);
+        assert_eq!(standard.text, csv.text);
         assert!(standard.text.starts_with("\u{feff}law,requests,deletion,access,correction,opt-out\n"), "{}", standard.text);
-        assert_eq!(default_csv.headers["content-type"], "text/csv; charset=utf-8");
+        assert_eq!(csv.headers["content-type"], "text/csv; charset=utf-8");
         let gdpr = "General Data Protection Regulation";
-        for (legacy, label, values) in [
-            ("received", "received", ["7", "1", "1", "0"]),
-            ("complied with in whole", "complied with in whole", ["2", "0", "1", "0"]),
-            ("complied with in part", "complied with in part", ["1", "0", "0", "0"]),
-            ("kept: =tax law", "data retained: =tax law", ["1", "0", "0", "0"]),
-            ("nothing found", "no data found", ["1", "0", "0", "0"]),
-            ("refused", "denied", ["1", "1", "0", "0"]),
-            ("refused: the law permits it by Art. 17(3)(b)", "denied: legal exemption under Art. 17(3)(b)", ["1", "0", "0", "0"]),
-            ("refused: nobody can make sure that it is them", "denied: identity could not be verified", ["0", "1", "0", "0"]),
-            ("taken back", "withdrawn by requester", ["1", "0", "0", "0"]),
-            ("not answered yet", "response pending", ["1", "0", "0", "0"]),
+        for (label, values) in [
+            ("received", ["7", "1", "1", "0"]),
+            ("complied with in whole", ["2", "0", "1", "0"]),
+            ("complied with in part", ["1", "0", "0", "0"]),
+            ("data retained: =tax law", ["1", "0", "0", "0"]),
+            ("no data found", ["1", "0", "0", "0"]),
+            ("denied", ["1", "1", "0", "0"]),
+            ("denied: legal exemption under Art. 17(3)(b)", ["1", "0", "0", "0"]),
+            ("denied: identity could not be verified", ["0", "1", "0", "0"]),
+            ("withdrawn by requester", ["1", "0", "0", "0"]),
+            ("response pending", ["1", "0", "0", "0"]),
             // 1, 1, 2, 10 and 40 days.
-            ("days until the answer: median", "median days to respond", ["2", "3", "1", ""]),
-            ("days until the answer: mean", "mean days to respond", ["10.8", "3", "1", ""]),
-            ("late", "late", ["2", "0", "0", "0"]),
+            ("median days to respond", ["2", "3", "1", ""]),
+            ("mean days to respond", ["10.8", "3", "1", ""]),
+            ("late", ["2", "0", "0", "0"]),
         ] {
-            for (csv, term) in [(&default_csv, legacy), (&standard, label)] {
-                let row = format!("{gdpr},{term},{}\n", values.join(","));
-                assert!(csv.text.contains(&row), "{row}{}", csv.text);
-            }
+            let row = format!("{gdpr},{label},{}\n", values.join(","));
+            assert!(csv.text.contains(&row), "{row}{}", csv.text);
             let cells = values.map(|f| format!("<td>{}</td>", if f.is_empty() { "–" } else { f }));
             let row = format!("<th scope=\"row\">{label}</th>{}", cells.concat());
             assert!(page.text.contains(&row), "{row}\n{}", page.text);
         }
         let californian = "California Consumer Privacy Act,received,1,0,0,0\n";
-        assert!(default_csv.text.contains(californian), "{}", default_csv.text);
+        assert!(csv.text.contains(californian), "{}", csv.text);
         let next_year = history.fixture.get("/figures.csv?year=2021").await;
         assert!(next_year.text.contains(&format!("{gdpr},received,1,0,0,0\n")), "{}", next_year.text);
 
@@ -162,7 +160,7 @@ async fn annual_metrics_are_correct_and_survive_request_purge() {
         // same.
         assert_eq!(history.ledger().worker.purge_closed_requests(1).await, Ok(9));
         assert_eq!(history.fixture.get(&format!("/requests/{complete}")).await.status, 404);
-        assert_eq!(history.fixture.get("/figures.csv?year=2020").await.text, default_csv.text);
+        assert_eq!(history.fixture.get("/figures.csv?year=2020").await.text, csv.text);
         assert_eq!(history.fixture.get("/figures.csv?year=2021").await.text, next_year.text);
     })
     .await;
@@ -176,38 +174,27 @@ async fn register_lists_every_request_without_identifiers() {
         let leading_dash = refuse(RefusalReason::Exempt, Some("-2 Civ. Code"));
         let refused = history.submit_and_apply(PrivacyRequestKind::Deletion, leading_dash).await;
         let open = history.submit(PrivacyRequestKind::Correction, &[Regime::EuGdpr]).await;
-        let default_csv = history.fixture.get("/register.csv").await;
-        assert_eq!(default_csv.status, 200, "{default_csv:?}");
-        let rows: Vec<&str> = default_csv.text.lines().collect();
-        assert_eq!(rows.len(), 4, "{}", default_csv.text);
+        let csv = history.fixture.get("/register.csv").await;
+        assert_eq!(csv.status, 200, "{csv:?}");
+        let rows: Vec<&str> = csv.text.lines().collect();
+        assert_eq!(rows.len(), 4, "{}", csv.text);
         assert_eq!(
             rows[0],
-            "\u{feff}reference,received,channel,asks for,laws,due,extended for,ended (UTC),answer,reason,ground,days,late,\
+            "\u{feff}reference,received,channel,request type,laws,due,extension reason,closed (UTC),outcome,reason,legal grounds,days,late,\
              systems searched,responded (UTC),received (UTC),due (UTC)"
         );
         for (id, expected_cells) in [
             (deleted, "complied with in whole,,,1,,a; b"),
-            (refused, "refused,the law permits it,'-2 Civ. Code,1,,"),
+            (refused, "denied,legal exemption,'-2 Civ. Code,1,,"),
             (open, "correction,General Data Protection Regulation,"),
         ] {
             let row = rows.iter().find(|row| row.starts_with(&id.to_string()));
-            assert!(row.unwrap().contains(expected_cells), "{expected_cells}: {}", default_csv.text);
+            assert!(row.unwrap().contains(expected_cells), "{expected_cells}: {}", csv.text);
         }
         let standard = history.fixture.get("/register.csv?labels=standard").await.text;
-        for expected in [
-            "\u{feff}reference,received,channel,request type,laws,due,extension reason,closed (UTC),outcome,reason,legal grounds,days,late,\
-             systems searched,responded (UTC),received (UTC),due (UTC)\n",
-            "denied,legal exemption,'-2 Civ. Code,1,,",
-        ] {
-            assert!(standard.contains(expected), "{expected}: {standard}");
-        }
-        for url in ["/register.csv?labels=new", "/figures.csv?labels=", "/figures.csv?labels=standard&labels=x"] {
-            let rejected = history.fixture.get(url).await;
-            assert_eq!(rejected.status, 400, "{url}");
-            assert!(rejected.text.contains("The only supported value is labels=standard"), "{rejected:?}");
-        }
+        assert_eq!(standard, csv.text);
         let sample = history.fixture.get("/register?sample=7").await;
-        assert!(sample.text.contains("&amp;labels=standard\" download"), "{}", sample.text);
+        assert!(sample.text.contains("\"/register.csv?year="), "{}", sample.text);
         for id in [deleted, refused, open] {
             assert!(
                 sample.text.contains(&format!("/requests/{id}\"")),
@@ -215,7 +202,7 @@ async fn register_lists_every_request_without_identifiers() {
                 sample.text
             );
         }
-        for page in [&default_csv, &sample] {
+        for page in [&csv, &sample] {
             assert!(!page.text.contains(CANARY));
         }
         let other_year = history.fixture.get("/register.csv?year=2020").await;

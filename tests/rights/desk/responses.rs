@@ -100,7 +100,7 @@ async fn refused_request_keeps_task_and_contact_until_response_is_sent() {
         assert_shows(&next, &format!("href=\"{letters}\">Send response"));
         assert_shows(&fixture.get("/").await, "Send response <b>1</b>");
         assert_shows(&fixture.get("/?what=respond").await, &id.to_string());
-        assert_shows(&fixture.get("/figures.csv").await, "not answered yet,1,");
+        assert_shows(&fixture.get("/figures.csv").await, "response pending,1,");
 
         let page = fixture.get(&letters).await;
         assert!(!page.text.contains(CANARY));
@@ -138,7 +138,7 @@ async fn refused_request_keeps_task_and_contact_until_response_is_sent() {
         );
         assert_shows(&fixture.get("/").await, "All tasks <b>0</b>");
         assert_shows(&fixture.get(&path).await, "Response sent");
-        assert_shows(&fixture.get("/figures.csv").await, ",refused,1,");
+        assert_shows(&fixture.get("/figures.csv").await, ",denied,1,");
         assert_eq!(fixture.submit_form(&page, &show, "").await.status, 410);
         assert!(!captured_logs().contains(CANARY));
     })
@@ -166,7 +166,7 @@ async fn metrics_measure_time_to_response_not_to_closing() {
         for line in [
             "complied with in whole,0,0,2,0",
             "closed without a recorded response,0,0,1,0",
-            "days until the answer: mean,,,40,",
+            "mean days to respond,,,40,",
             "late,0,0,2,0",
         ] {
             assert_shows(&metrics, &format!("{GDPR},{line}\n"));
@@ -330,7 +330,7 @@ async fn register_and_search_show_entered_date_of_receipt() {
         let register = fixture
             .get(&format!("/register.csv?year={}", day.year()))
             .await;
-        assert_shows(&register, &format!(",{day},\"by letter"));
+        assert_shows(&register, &format!(",{day},\"Mail, phone"));
         assert_eq!(
             register.text.lines().last().unwrap().rsplit(',').nth(1),
             Some(""),
@@ -360,7 +360,7 @@ async fn register_and_search_show_entered_date_of_receipt() {
             .await;
         let register = fixture.get("/register.csv?year=2020").await;
         for cells in [
-            ",2020-03-02,by a form",
+            ",2020-03-02,Web form",
             ",2020-04-15,",
             ",2020-03-03 02:30,2020-04-16 06:59\n",
         ] {
