@@ -47,7 +47,6 @@ pub enum Command<DeskServerArgs: clap::Args = desk::NoDeskServer> {
     ///
     /// Shows a preview and asks for confirmation first. Exits with status 3 if some rows were not submitted. With `-o json` there is no
     /// prompt: the command prints only the preview unless you add --yes.
-    #[command(visible_alias = "file")]
     Import(Box<bulk_import::ImportCommand>),
     /// Serve a workflow's desk (web console) on localhost, authenticated as a ServiceAccount.
     Desk {
@@ -67,14 +66,12 @@ pub enum Command<DeskServerArgs: clap::Args = desk::NoDeskServer> {
     /// Show the ten statements with the highest total execution time, with literal values removed.
     Slow(slow::SlowCommand),
     /// Promote a standby to primary (switchover).
-    #[command(visible_alias = "promote")]
     Switchover(promote_and_fence::PromoteCommand),
     /// Run a failover drill: inject a fault into a store under load. Exits with status 0 if the drill passes and 3 if it fails.
     Drill(drill::DrillCommand),
     /// Fence an instance: stop PostgreSQL on it and prevent its promotion.
     Fence(promote_and_fence::FenceCommand),
     /// Rotate a store's certificate authority (CA), with a grace period for clients to trust the new CA.
-    #[command(visible_alias = "rotate-authority")]
     RotateCa(rotate_ca::RotateCaCommand),
     /// Print the Secret that a multi-cluster store needs in every Kubernetes cluster.
     ///
@@ -139,39 +136,6 @@ mod tests {
     struct TestCli {
         #[command(subcommand)]
         command: Command,
-    }
-
-    #[test]
-    fn old_names_mean_the_same_as_standard_names() {
-        let parse = |line: &str| {
-            let parsed = TestCli::try_parse_from(format!("domicile {line}").split_whitespace());
-            format!("{:?}", parsed.unwrap())
-        };
-        for (standard, old) in [
-            ("switchover s", "promote s"),
-            (
-                "rotate-ca s --grace-period 1m",
-                "rotate-authority s --clients-have 1m",
-            ),
-            (
-                "shared-secret s --next-ca --grace-period 1m",
-                "shared-secret s --next-ca --clients-have 1m",
-            ),
-            (
-                "drill s --fault switchover --rto-seconds 3",
-                "drill s --fault hand-over --writes-again-seconds 3",
-            ),
-            (
-                "requests w --as-account a --audit-log f",
-                "requests w --as-account a --record f",
-            ),
-            (
-                "import f -w w --hidden-rows skip --rows struck=submit",
-                "file f -w w --hidden-rows leave-out --rows struck=file",
-            ),
-        ] {
-            assert_eq!(parse(standard), parse(old));
-        }
     }
 
     #[test]

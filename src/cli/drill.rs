@@ -71,7 +71,7 @@ pub struct DrillArgs {
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(i32).range(1..=2000))]
     pub commits_per_second: i32,
     /// Recovery time objective (RTO): the drill fails if no commit is acknowledged for more than this many seconds (1 to 600).
-    #[arg(long, visible_alias = "writes-again-seconds", value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(i32).range(1..=600))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(i32).range(1..=600))]
     pub rto_seconds: i32,
     /// Also test this RightsWorkflow: the drill submits erasure requests for synthetic data subjects to a shadow copy of the workflow.
     #[arg(long, value_name = "NAME")]
@@ -100,7 +100,6 @@ pub enum FaultArg {
     /// Delete the primary pod without a grace period.
     PodKilled,
     /// Request a switchover, as for planned maintenance.
-    #[value(alias = "hand-over")]
     Switchover,
     /// Freeze the primary, as if its node hung.
     Frozen,

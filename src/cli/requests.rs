@@ -64,7 +64,6 @@ pub struct RequestsCommand {
     /// Save the workflow's audit log to this file, which must not exist. Check the file with `verify`.
     #[arg(
         long,
-        visible_alias = "record",
         value_name = "FILE",
         requires = "account",
         requires = "workflow",

@@ -46,12 +46,7 @@ impl RotateCaCommand {
 pub struct RotateCaArgs {
     /// Time for clients to load the new CA bundle (ca.crt in the application's Secret) before servers switch to certificates signed by the
     /// new CA, for example 10m or 24h. Pods see an updated Secret within two minutes; allow longer for clients that keep their own copy.
-    #[arg(
-        long,
-        visible_alias = "clients-have",
-        value_name = "DURATION",
-        default_value = "10m"
-    )]
+    #[arg(long, value_name = "DURATION", default_value = "10m")]
     pub grace_period: String,
 }
 

@@ -33,7 +33,6 @@ pub struct SharedSecretCommand {
     /// With --next-ca: time for clients to load the new CA bundle before servers switch to the new CA, for example 10m or 24h.
     #[arg(
         long,
-        visible_alias = "clients-have",
         value_name = "DURATION",
         default_value = "10m",
         requires = "next_ca"

@@ -226,11 +226,11 @@ pub fn parse_date_order(text: &str) -> Result<DateOrder, SettingError> {
         .ok_or(SettingError::DateOrder)
 }
 
-/// Parses `submit` or `skip`, or their aliases.
+/// Parses `submit` or `skip`.
 pub fn parse_row_action(text: &str) -> Result<RowAction, SettingError> {
     match text {
-        "submit" | "file" => Ok(RowAction::Submit),
-        "skip" | "leave-out" => Ok(RowAction::Skip),
+        "submit" => Ok(RowAction::Submit),
+        "skip" => Ok(RowAction::Skip),
         _ => Err(SettingError::RowAction),
     }
 }

@@ -73,7 +73,7 @@ async fn log_in_as_operator(scope: &TestNamespace, ca: &CertKeyPair) -> Result<S
 async fn rotate(fixture: &Fixture) -> Result<()> {
     let (west, (prompt, late)) = (&fixture.scopes[0], fixture.scopes.split_at(2));
     // The kubelet takes up to 90 seconds to update a mounted Secret.
-    let next = generate_secret(west, &["--next-ca", "--clients-have", "100s"]).await?;
+    let next = generate_secret(west, &["--next-ca", "--grace-period", "100s"]).await?;
     apply_secret(prompt, &next).await?;
     wait_for_message(&late[0], "us-west has a different shared Secret").await?;
     apply_secret(late, &next).await?;

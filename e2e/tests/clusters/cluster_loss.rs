@@ -216,7 +216,7 @@ async fn exports_verify(fixture: &Fixture) -> Result<()> {
     ensure!(entries > 0, "the submissions at the desks were not logged");
     poll("every operator to sign the audit log", || async {
         let report = export_and_verify(
-            "requests --as-account front-desk --record",
+            "requests --as-account front-desk --audit-log",
             "audit-log.jsonl",
         )
         .await?;
