@@ -38,7 +38,7 @@ pub use self::import::{
     Import, ImportMode, ImportPhase, ImportStage, ImportStatus, ImportVerification,
 };
 pub use self::instance_status::{
-    FailedBackup, InstanceElsewhere, InstanceRole, InstanceStatus, RightsTrouble, feature_level,
+    FEATURE_LEVEL, FailedBackup, InstanceElsewhere, InstanceRole, InstanceStatus, RightsTrouble,
 };
 pub use self::maintenance::{MaintenanceWindow, TableRewrites};
 pub use self::metadata::CustomMetadata;

@@ -150,12 +150,8 @@ pub(super) async fn read_client_settings(
              {workflow} exists and is Ready"
         )
     })?;
-    // Earlier releases accept only the shared audience. The key's value is not used, because it
-    // could name another service.
-    let audience = match data.contains_key(rights::AUDIENCE_KEY) {
-        true => rights::audience(namespace, workflow),
-        false => rights::SHARED_AUDIENCE.to_owned(),
-    };
+    // The audience in the ConfigMap is not used, because it could name another service.
+    let audience = rights::audience(namespace, workflow);
     Ok(ClientSettings { ca_pem, audience })
 }
 

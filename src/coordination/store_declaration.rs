@@ -90,8 +90,7 @@ pub fn merge_into(store: &mut PrivacyDataStore, view: &ClusterView) -> Result<()
                     entry.databases.extend(access.databases);
                     entry.databases.sort();
                     entry.databases.dedup();
-                    // The workers of an earlier release in any cluster need the old login.
-                    entry.ledger_login &= access.ledger_login;
+                    entry.ledger_login |= access.ledger_login;
                     entry.tables = merge_table_access(entry.tables.drain(..).chain(access.tables));
                 }
                 None => status.rights.push(access),

@@ -195,7 +195,7 @@ mod tests {
         let message = Message::Heartbeat {
             configuration,
             seq: 1,
-            history: long.clone(),
+            history: newest_eras(long.clone(), MAX_ERAS),
             position: end,
         };
         let _ = node.step(2, Event::Message { from: 1, message });

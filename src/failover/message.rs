@@ -142,19 +142,6 @@ pub enum Message<I: VoterId> {
     },
 }
 
-impl<I: VoterId> Message<I> {
-    /// Returns the era history in this message, if it has one.
-    pub(super) fn history_mut(&mut self) -> Option<&mut EraHistory> {
-        match self {
-            Self::Heartbeat { history, .. }
-            | Self::CatchUp { history, .. }
-            | Self::Accept { history, .. } => Some(history),
-            Self::Vote { wal, .. } => wal.as_mut().map(|wal| &mut wal.history),
-            _ => None,
-        }
-    }
-}
-
 /// The contents of a voter's WAL, as reported in its vote.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct WalState {

@@ -2,7 +2,6 @@
 //! PostgreSQL instances elect their primary. It dispatches each event and peer message to its
 //! handler, and performs no I/O.
 
-use super::history::newest_eras;
 use super::message::{Effect, Event, Message};
 use super::node::Node;
 use super::role::Role;
@@ -48,12 +47,7 @@ impl<I: VoterId> Node<I> {
         std::mem::take(&mut self.effects)
     }
 
-    pub(super) fn on_message(&mut self, now: Millis, from: I, mut message: Message<I>) {
-        if let Some(history) = message.history_mut() {
-            // Earlier releases send all eras (the WAL ranges of past primaries), not only the
-            // newest.
-            *history = newest_eras(std::mem::take(history), self.max_eras);
-        }
+    pub(super) fn on_message(&mut self, now: Millis, from: I, message: Message<I>) {
         self.record_successor_contact(now, &from);
         match message {
             Message::Heartbeat {

@@ -82,7 +82,6 @@ impl StoreSnapshot {
         }
         let mut document = remotes.document.clone().filter(|_| is_multi_cluster);
         if let Some(shared) = document.clone() {
-            coordination::bar_older_instances(&mut store);
             let view = ClusterView::new(local, shared, BTreeSet::new());
             if let Err(error) = store_declaration::merge_into(&mut store, &view) {
                 warn!(%error, "failed to merge the privileges that other clusters need");

@@ -162,7 +162,7 @@ impl Ledger {
         let mut connector = match client_role {
             Role::Worker => {
                 let mut connector = connector_for(&ledger_login(&workflow.name))?;
-                // Earlier releases and the ledgers of failover drills have no separate login.
+                // The ledgers of failover drills have no separate login.
                 connector.set_fallback_role(user);
                 connector
             }

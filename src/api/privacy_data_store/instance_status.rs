@@ -354,13 +354,9 @@ pub struct InstanceElsewhere {
     pub archive_trouble: Option<String>,
 }
 
-/// The values of [`InstanceStatus::feature_level`].
-pub mod feature_level {
-    /// The instance reads the coordination database, and reports its role to the poolers of other clusters.
-    pub const COORDINATION: i32 = 1;
-    /// The level of this release.
-    pub const CURRENT: i32 = COORDINATION;
-}
+/// The value of [`InstanceStatus::feature_level`]. The previous release's instances do not promote
+/// an instance that lacks it.
+pub const FEATURE_LEVEL: i32 = 1;
 
 /// A problem that prevents the workers of a RightsWorkflow from erasing data in the store.
 #[derive(

@@ -43,7 +43,7 @@ pub struct RightsAccess {
     pub databases: Vec<DatabaseAccess>,
 
     /// Whether the workers log in to the ledger as `rights-WORKFLOW-ledger`. The role `rights-WORKFLOW-worker`, which runs the
-    /// application's triggers, then cannot connect to the ledger. Unset for the workers of earlier releases.
+    /// application's triggers, then cannot connect to the ledger. Unset for the workers of a failover drill.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ledger_login: bool,
 

@@ -117,10 +117,11 @@ impl BulkActionForm {
     /// Returns whether the request was submitted by `as_of`, according to the timestamp in its
     /// UUIDv7.
     fn existed_at_page_load(&self, id: Uuid) -> bool {
-        let submitted_at = id.get_timestamp().map(|at| at.to_unix().0);
-        let as_of = self.as_of.map(|as_of| as_of.as_second());
-        submitted_at.zip(as_of).is_none_or(|(submitted_at, as_of)| {
-            i64::try_from(submitted_at).is_ok_and(|submitted_at| submitted_at <= as_of)
+        let Some(as_of) = self.as_of else {
+            return false;
+        };
+        id.get_timestamp().is_none_or(|submitted_at| {
+            i64::try_from(submitted_at.to_unix().0).is_ok_and(|second| second <= as_of.as_second())
         })
     }
 
@@ -279,12 +280,8 @@ mod tests {
         let form = BulkActionForm::parse(b"all=2&until=2026-12-24T10:00:00.5Z").unwrap();
         let as_of = 1_798_106_400;
         assert!(form.existed_at_page_load(at(as_of)) && !form.existed_at_page_load(at(as_of + 1)));
-        // Pages of earlier releases send no `until` field.
-        assert!(
-            BulkActionForm::parse(b"all=2")
-                .unwrap()
-                .existed_at_page_load(at(as_of + 1))
-        );
+        let undated = BulkActionForm::parse(b"all=2").unwrap();
+        assert!(!undated.existed_at_page_load(at(as_of)));
     }
 
     #[test]

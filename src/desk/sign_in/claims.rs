@@ -23,8 +23,7 @@ pub(super) struct Identity {
     pub(super) user: String,
     /// The user's groups that `spec.desk.signIn` lists.
     pub(super) groups: Vec<String>,
-    /// The `sub` claim. Empty in sessions of earlier releases.
-    #[serde(default)]
+    /// The `sub` claim.
     pub(super) subject: String,
     /// Selects the account on re-authentication if the browser is signed in to several.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -26,7 +26,7 @@ const RENEWAL_WINDOW_SECONDS: i64 = 600;
 /// nginx limits all response headers together to 4 KiB.
 const MAX_JSON_BYTES: usize = 2150;
 
-/// A signed-in user. Replicas of earlier releases read and write only `person` and `next`.
+/// A signed-in user.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct Session {
     #[serde(rename = "person")]
@@ -34,10 +34,8 @@ pub(super) struct Session {
     /// When the provider must confirm the user again.
     #[serde(rename = "next")]
     pub(super) expires_at: i64,
-    /// The absolute limit. Unset in sessions of earlier releases, which have no refresh token and
-    /// end with their cookie.
-    #[serde(default)]
-    pub(super) ends_at: Option<i64>,
+    /// The absolute limit.
+    pub(super) ends_at: i64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     refresh_token: Option<String>,
     /// Some providers require it for sign-out.
@@ -57,7 +55,7 @@ impl Session {
         let mut session = Self {
             identity,
             expires_at: now.saturating_add(VALIDITY_SECONDS),
-            ends_at: Some(now.saturating_add(MAX_LIFETIME_SECONDS)),
+            ends_at: now.saturating_add(MAX_LIFETIME_SECONDS),
             refresh_token,
             id_token: None,
         };
@@ -73,20 +71,18 @@ impl Session {
 
     /// Applies the absolute limit of the session that this one renews. Drops the refresh token once
     /// it cannot extend the session.
-    pub(super) fn limit_to(mut self, ends_at: Option<i64>) -> Self {
-        if let Some(limit) = ends_at {
-            self.ends_at = ends_at;
-            if self.expires_at >= limit {
-                self.expires_at = limit;
-                self.refresh_token = None;
-            }
+    pub(super) fn limit_to(mut self, ends_at: i64) -> Self {
+        self.ends_at = ends_at;
+        if self.expires_at >= ends_at {
+            self.expires_at = ends_at;
+            self.refresh_token = None;
         }
         self
     }
 
     /// Whether the absolute limit is reached.
     pub(super) fn is_past_max_lifetime(&self, now: i64) -> bool {
-        self.ends_at.is_some_and(|limit| now >= limit)
+        now >= self.ends_at
     }
 
     fn fits_in_cookie(&self) -> bool {

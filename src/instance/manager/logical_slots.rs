@@ -99,13 +99,6 @@ impl SlotSync {
         (won_term == term && lost > 0).then_some(lost)
     }
 
-    /// Returns whether consumers of failover slots wait for this physical slot.
-    pub(super) fn is_awaited(&self, slot: &str) -> bool {
-        self.standby_slots
-            .as_ref()
-            .is_some_and(|s| s.contains(slot))
-    }
-
     /// Returns a status message if this standby lacks some of the primary's failover slots.
     pub(super) fn pending_message(&self) -> Option<String> {
         let (ready, total) = (self.local.failover, self.primary.failover);

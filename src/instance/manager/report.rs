@@ -27,7 +27,7 @@ use crate::replication::synchronous_standbys;
 use domicile_api::instance_status::{Receiver, Slot, Status, Synchronous};
 use domicile_api::names;
 use domicile_api::privacy_data_store::{
-    AgreedConfiguration, InstanceRole, InstanceStatus, LastFailover, feature_level,
+    AgreedConfiguration, FEATURE_LEVEL, InstanceRole, InstanceStatus, LastFailover,
 };
 use domicile_failover::Configuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -477,7 +477,7 @@ impl Manager {
             )
             .then_some(true),
             upgrade: self.upgrade_status(view.serving, state.ready.is_ok()),
-            feature_level: Some(feature_level::CURRENT),
+            feature_level: Some(FEATURE_LEVEL),
             ..InstanceStatus::default()
         }
     }

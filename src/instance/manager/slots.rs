@@ -38,28 +38,8 @@ impl Manager {
             .iter()
             .map(|o| settings::slot_name(o))
             .collect();
-        let replicas = server_status
-            .replicas
-            .iter()
-            .filter(|r| r.state == "streaming");
-        let streaming: BTreeSet<String> = replicas
-            .map(|r| settings::slot_name(agent::voter_ids::instance_of(&r.name)))
-            .collect();
-        let due = take_if_due(
-            &mut self.maintenance.slots_advanced_at,
-            self.context.config.timing.residue_check_interval,
-        );
         for slot in &desired {
             let existing = server_status.slots.iter().find(|s| s.name == *slot);
-            // Do not advance a slot in `synchronized_standby_slots`: logical consumers treat its
-            // position as the LSN that its standby has flushed.
-            let can_advance = existing.is_some_and(|s| !s.active && s.reserves_wal)
-                && !self.slot_sync.is_awaited(slot);
-            if due && streaming.contains(slot) && can_advance {
-                // A standby of an earlier release that caught up during the election keeps
-                // streaming without its slot.
-                session.query_exists(ADVANCE_SLOT_SQL, &[slot]).await?;
-            }
             if let Some(lost) = existing.filter(|s| s.lost && !s.active) {
                 warn!(
                     slot = lost.name,

@@ -15,7 +15,7 @@ use tracing::{info, warn};
 
 use crate::postgres::session::{PostgresSocket, Session};
 use domicile_api::PrivacyDataStore;
-use domicile_api::privacy_data_store::{InstanceStatus, feature_level};
+use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_coordination::{Document, schema, store_declaration};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,21 +24,6 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The document, or `None` if the store has no coordination database.
 pub type SharedDocument = Option<Arc<Document>>;
-
-fn supports_coordination(instance: &InstanceStatus) -> bool {
-    instance.feature_level >= Some(feature_level::COORDINATION)
-}
-
-/// Makes the instances of older releases ineligible for promotion. They ignore the coordination
-/// database, so they would revoke the other clusters' privileges and not record erasures.
-pub(super) fn bar_older_instances(store: &mut PrivacyDataStore) {
-    for instance in store.status.iter_mut().flat_map(|s| &mut s.instances) {
-        // An entry without a volume ID has not been reported by its instance yet.
-        if instance.id.is_some() && !supports_coordination(instance) {
-            instance.may_be_primary = Some(false);
-        }
-    }
-}
 
 /// Keeps an instance from becoming eligible for promotion until it records erasures, if any other
 /// instance does. This needs no document, so it also holds while a store grows to several clusters.
@@ -59,21 +44,16 @@ pub(super) fn require_erasure_journal(store: &mut PrivacyDataStore) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SyncMode {
     ReadOnStandby,
-    /// The database is not created while that would make a voter ineligible for promotion.
-    ReadOnPrimary,
     CreateAndRead,
     Drop,
 }
 
 fn select_mode(store: &PrivacyDataStore, is_primary: bool) -> Option<SyncMode> {
-    let instances = store.status.iter().flat_map(|s| &s.instances);
-    let mut voters = instances.filter(|instance| instance.voter == Some(true));
     match (store.spec.is_multi_cluster(), is_primary) {
         (false, false) => None,
         (false, true) => Some(SyncMode::Drop),
         (true, false) => Some(SyncMode::ReadOnStandby),
-        (true, true) if voters.all(supports_coordination) => Some(SyncMode::CreateAndRead),
-        (true, true) => Some(SyncMode::ReadOnPrimary),
+        (true, true) => Some(SyncMode::CreateAndRead),
     }
 }
 
@@ -175,7 +155,7 @@ async fn sync(
         }
     }
     session = connect(schema::DATABASE).await?;
-    if mode != SyncMode::ReadOnStandby {
+    if mode == SyncMode::CreateAndRead {
         session.execute(schema::CREATE_TABLE_SQL).await?;
     }
     let mut revision = String::new();
@@ -187,44 +167,5 @@ async fn sync(
             revision = row.try_get(0)?;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn store_with_older_instance(voter: bool) -> PrivacyDataStore {
-        serde_json::from_value(json!({
-            "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": { "name": "s" },
-            "spec": {
-                "residencyPolicyRef": { "name": "p" }, "storage": { "size": "1Gi" },
-                "clusters": [{ "name": "west", "placement": [] }, { "name": "east", "placement": [] }],
-            },
-            "status": { "instances": [
-                { "name": "s-1", "id": "a", "voter": true, "mayBePrimary": true, "featureLevel": feature_level::CURRENT },
-                { "name": "s-101", "id": "b", "voter": voter, "mayBePrimary": true },
-                { "name": "s-102" },
-            ] },
-        }))
-        .unwrap()
-    }
-
-    #[test]
-    fn the_database_is_created_once_every_voter_supports_it() {
-        let mode = |voter| select_mode(&store_with_older_instance(voter), true);
-        assert_eq!(mode(true), Some(SyncMode::ReadOnPrimary));
-        assert_eq!(mode(false), Some(SyncMode::CreateAndRead));
-    }
-
-    #[test]
-    fn only_an_instance_that_reports_an_older_release_is_barred() {
-        let mut store = store_with_older_instance(false);
-        bar_older_instances(&mut store);
-        let instances = store.status.unwrap().instances;
-        let eligible: Vec<_> = instances.iter().map(|i| i.may_be_primary).collect();
-        assert_eq!(eligible, [Some(true), Some(false), None]);
     }
 }

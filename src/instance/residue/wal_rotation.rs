@@ -156,8 +156,7 @@ pub async fn rotate(
             let reason = "the WAL is retained for an instance that was recently unavailable";
             return Ok(RotationOutcome::Retained(reason.to_owned()));
         }
-        // The slots of standbys that stream without a slot advance after a checkpoint. Active slots
-        // advance once more WAL has been written.
+        // Active slots advance once more WAL has been written.
         if positions.redo_lsn > cutoff_lsn
             && let Some(reason) =
                 find_retaining_slot(client, cutoff_lsn, was_retained || round > 0).await?

@@ -67,10 +67,7 @@ pub fn pending_change(
     if !reloaded {
         return Some(PendingChange::Reload);
     }
-    // Older instance managers report a pending restart indefinitely, even for parameters that a
-    // restart does not apply.
-    let restart_helps = status.parameters.is_some() || predates_parameters(store, pod);
-    if status.pending_restart == Some(true) && restart_helps {
+    if status.pending_restart == Some(true) {
         return Some(PendingChange::Restart);
     }
     (status.pending_decrease == Some(true)).then_some(PendingChange::Decrease)
@@ -131,7 +128,7 @@ fn predates_parameters(store: &PrivacyDataStore, pod: &Pod) -> bool {
 }
 
 /// Returns whether PostgreSQL has loaded the current parameters, apart from those that need a
-/// restart. Older instance managers do not report this, and count as reloaded.
+/// restart. An instance that has not reported its parameters has nothing to reload.
 fn has_reloaded(store: &PrivacyDataStore, status: &InstanceStatus) -> bool {
     let loaded_hash = status.parameters.as_ref();
     loaded_hash.is_none_or(|loaded_hash| *loaded_hash == build::parameters_hash(store))
@@ -156,8 +153,7 @@ fn is_restart_due(
     let Some(status) = instance_status(store, &instance.name) else {
         return false;
     };
-    let has_current_report =
-        status.parameters.is_some() && status.ready == Some(true) && is_pod_ready(Some(pod));
+    let has_current_report = status.ready == Some(true) && is_pod_ready(Some(pod));
     let mut serving = instances.iter().filter(|i| is_pod_ready(i.pod));
     status.pending_restart == Some(true)
         && (has_current_report || predates_parameters(store, pod))

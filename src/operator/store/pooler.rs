@@ -21,7 +21,7 @@ use crate::common::manifests::{
 use crate::common::metadata::store_metadata;
 use crate::common::settings::Settings;
 use domicile_api::names::{self, env, paths};
-use domicile_api::privacy_data_store::{Pooler, feature_level};
+use domicile_api::privacy_data_store::Pooler;
 use domicile_api::{PrivacyDataStore, labels};
 
 /// The termination grace period of a pooler pod, in seconds. A pooler waits for open transactions
@@ -236,23 +236,10 @@ pub fn delete_obsolete(
     steps.extend(obsolete.map(|uid| Step::delete_secret(&certificate, uid)));
 }
 
-/// Returns a message if fewer poolers are available than the spec requests, or if they cannot
-/// follow the primary to every instance.
+/// Returns a message if fewer poolers are available than the spec requests.
 #[must_use]
 pub fn readiness_issue(store: &PrivacyDataStore, children: &ChildObjects) -> Option<String> {
     let desired = i64::from(store.spec.pooler.as_ref()?.instances);
-    let remote = store.status.iter().flat_map(|status| &status.elsewhere);
-    // An instance that has not reported its readiness has not reported its release either.
-    let outdated: Vec<&str> = remote
-        .filter(|i| i.ready.is_some() && i.feature_level < Some(feature_level::COORDINATION))
-        .map(|i| i.name.as_str())
-        .collect();
-    if !outdated.is_empty() {
-        return Some(format!(
-            "the poolers cannot use remote instances that run an older release ({}): upgrade Domicile in their clusters",
-            outdated.join(", ")
-        ));
-    }
     let name = names::pooler(&store.name_any());
     let existing = children.get(&(ChildKind::Deployment, name));
     let status = existing.map(|existing| &existing.data["status"]);

@@ -22,7 +22,6 @@ use super::rule_checks::check_rules;
 use super::store_copies::resolve_copies;
 use super::store_residency;
 use crate::common::effective_policy::{PolicyUsage, Problem};
-use crate::common::metadata::WORKER;
 use crate::common::store_database::store_database;
 use crate::coordination::CoordinationError;
 use domicile_api::PrivacyDataStore;
@@ -212,7 +211,7 @@ fn resolve_config(
         let initial = RightsAccess {
             workflow: name.clone(),
             drill: workflow.is_shadow(),
-            ledger_login: !workflow.is_shadow() && !observed.has_earlier_pods(&[WORKER]),
+            ledger_login: !workflow.is_shadow(),
             ..RightsAccess::default()
         };
         access.entry(store.to_owned()).or_insert(initial).clone()

@@ -544,9 +544,8 @@ async fn bulk_approval_changes_only_selected_requests() {
             "{}",
             outdated.text
         );
-        let rest = fixture
-            .submit_form(&page, "/several", "deed=approve&all=2")
-            .await;
+        let current_form = format!("deed=approve&all=2&until={}", jiff::Timestamp::now());
+        let rest = fixture.submit_form(&page, "/several", &current_form).await;
         assert!(rest.text.contains("2 requests approved"), "{}", rest.text);
         assert_eq!(states().await, [Open, Withdrawn, Open, Open]);
         let wrong_action = fixture

@@ -3410,7 +3410,7 @@ spec:
                       description: >-
                         Whether the workers log in to the ledger as `rights-WORKFLOW-ledger`. The role
                         `rights-WORKFLOW-worker`, which runs the application's triggers, then cannot
-                        connect to the ledger. Unset for the workers of earlier releases.
+                        connect to the ledger. Unset for the workers of a failover drill.
                       type: boolean
                     ownerLogin:
                       description: >-

@@ -170,7 +170,11 @@ async fn deleted_realm_does_not_extend_session() {
 #[tokio::test(start_paused = true)]
 async fn session_of_previous_release_stays_valid() {
     let fixture = Fixture::new().await;
-    let session = json!({"person": {"user": "ben@example.com", "groups": ["team"]}, "next": clock::now().as_second() + 1800});
+    let now = clock::now().as_second();
+    let session = json!({
+        "person": {"user": "ben@example.com", "groups": ["team"], "subject": "ben"},
+        "next": now + 1800, "ends_at": now + 7200,
+    });
     let header = fixture
         .auth
         .oidc

@@ -217,44 +217,6 @@ fn primary_eligibility_changes_only_on_known_violation() {
 }
 
 #[test]
-fn restarts_each_pod_once_for_pending_restart_parameter() {
-    let mut world = sample_world();
-    world.settle();
-    let report_pending_restart = |world: &mut World| {
-        world.update_store(|s| {
-            for entry in &mut s.status.as_mut().unwrap().instances {
-                entry.pending_restart = Some(true);
-            }
-        });
-    };
-    report_pending_restart(&mut world);
-    assert!(
-        world.plan().steps.is_empty(),
-        "the parameters have not changed since the pods were created"
-    );
-    world.update_store(|s| {
-        s.spec.postgres.parameters = [("max_connections".to_owned(), "50".to_owned())].into();
-    });
-    let mut order = Vec::new();
-    for _ in 0..20 {
-        let plan = world.plan();
-        order.extend(deleted_objects(&plan));
-        for step in &plan.steps {
-            world.execute(step);
-        }
-        world.write_status(&plan);
-        world.run_pods();
-        // The restart never applies the parameter, as with a lowered `max_connections` on a
-        // standby.
-        report_pending_restart(&mut world);
-    }
-    assert_eq!(
-        order,
-        ["Pod consumers-2", "Pod consumers-3", "Pod consumers-1"]
-    );
-}
-
-#[test]
 fn rolling_update_waits_while_commits_are_not_durable() {
     let mut world = sample_world();
     world.settle();

@@ -242,15 +242,3 @@ fn ready_waits_for_outdated_pods_to_be_replaced() {
         ("False", reasons::UPDATING)
     );
 }
-
-#[test]
-fn older_instance_manager_without_parameter_hash_does_not_block_ready() {
-    let mut world = sample_world();
-    world.settle();
-    // The instances report a pending restart for a setting that a restart did not apply.
-    report_status(&mut world, &INSTANCES, |e, _| {
-        e.pending_restart = Some(true);
-    });
-    assert!(reconcile(&mut world).is_empty());
-    assert_eq!(ready_condition(&world).0, "True");
-}

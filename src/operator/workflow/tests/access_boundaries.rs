@@ -150,7 +150,7 @@ fn shared_audience_is_reported_until_it_is_turned_off() {
 }
 
 #[test]
-fn pods_of_an_earlier_release_keep_their_login_and_audience() {
+fn pods_of_an_earlier_release_keep_their_audience() {
     let mut cluster = settled_cluster();
     for is_replaced in [false, true] {
         for pod in &mut cluster.observed.pods {
@@ -161,7 +161,7 @@ fn pods_of_an_earlier_release_keep_their_login_and_audience() {
         let published =
             &cluster.observed.children[&(ChildKind::ConfigMap, names::gateway_ca("consumers"))];
         assert_eq!(published.data["data"]["audience"].is_string(), is_replaced);
-        assert_eq!(access(&cluster).ledger_login, is_replaced);
+        assert!(access(&cluster).ledger_login);
     }
 }
 

@@ -6,7 +6,6 @@ use crate::coordination::CoordinationError;
 use crate::store::app_secret::AppSecret;
 use crate::store::connection_variants::{ConnectionVariant, VariantSecret};
 use domicile_api::conditions::POOLS_FIT;
-use domicile_api::privacy_data_store::feature_level;
 use domicile_coordination::ClusterView;
 use domicile_coordination::store_declaration::{RECORD, StoreDeclaration};
 
@@ -19,27 +18,6 @@ fn with_poolers(mut world: World) -> World {
     let deployment = world.observed.children.get_mut(&key).unwrap();
     deployment.data["status"] = json!({ "availableReplicas": 2 });
     world
-}
-
-#[test]
-fn ready_names_remote_instances_that_poolers_cannot_poll() {
-    let mut east = with_poolers(ready_in_east());
-    let mut ready_with = |level| {
-        east.update_store(|store| {
-            let remote = &mut store.status.as_mut().unwrap().elsewhere;
-            remote[0].feature_level = Some(feature_level::COORDINATION);
-            remote[1].feature_level = level;
-        });
-        east.settle();
-        east.condition(READY)
-    };
-    let (status, _, message) = ready_with(None);
-    assert_eq!(status, "False");
-    assert!(
-        message.contains("older release (consumers-201)"),
-        "{message}"
-    );
-    assert_eq!(ready_with(Some(feature_level::COORDINATION)).0, "True");
 }
 
 #[test]
