@@ -441,6 +441,17 @@ pub enum AcceptedBecause {
     KeptKnowingly,
 }
 
+/// Writes the name that the manual uses. Ledgers and digests have the serialized one.
+impl std::fmt::Display for AcceptedBecause {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::NobodyInIt => "NoPersonalData",
+            Self::ErasedOtherwise => "ErasedSeparately",
+            Self::KeptKnowingly => "Retained",
+        })
+    }
+}
+
 /// Settings for the gateway, which receives privacy requests.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

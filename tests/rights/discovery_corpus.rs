@@ -179,7 +179,7 @@ async fn run_trial(
             .iter()
             .map(|f| format!("{}.{}", f.table, f.column)),
     );
-    settings["acceptedOmissions"] = trial.edits.iter().map(|name| json!({"target": "shop", "omission": name, "reason": "KeptKnowingly", "because": "no rule"})).collect();
+    settings["acceptedOmissions"] = trial.edits.iter().map(|name| json!({"target": "shop", "omission": name, "reason": "Retained", "because": "no rule"})).collect();
     shop.change(app, &settings.to_string());
 
     let request = shop
@@ -189,7 +189,7 @@ async fn run_trial(
         .unwrap_or_default();
     let stated = elements(&request["steps"]).flat_map(|step| {
         let omissions = elements(&step["omissions"])
-            .filter(|omission| omission["accepted"]["reason"] != "NobodyInIt");
+            .filter(|omission| omission["accepted"]["reason"] != "NoPersonalData");
         omissions
             .map(|omission| &omission["about"])
             .chain(elements(&step["evidence"]["sharedRowsKeptIn"]))

@@ -253,8 +253,8 @@ fn shows_request_with_evidence() {
             { "target": "accounts", "regions": ["us-west"], "state": "done", "attempts": 1, "failures": 0, "outcome": "absent",
               "found": true, "evidence": { "rows": { "customer": 1 }, "readAt": "2027-01-01T00:00:01Z" },
               "omissions": [
-                  { "about": "audit.history", "accepted": { "reason": "KeptKnowingly", "because": "tax law" } },
-                  { "about": "audit.old", "accepted": { "reason": "NobodyInIt" } },
+                  { "about": "audit.history", "accepted": { "reason": "Retained", "because": "tax law" } },
+                  { "about": "audit.old", "accepted": { "reason": "NoPersonalData" } },
                   { "about": "letters", "detail": "list it" },
               ] },
             { "target": "photos", "regions": ["us-west"], "state": "done", "attempts": 1, "failures": 0, "outcome": "bounded",
@@ -293,8 +293,8 @@ fn shows_request_with_evidence() {
   accounts           absent
     rows: 1 in customer
     read at: 2027-01-01 00:00:01 UTC
-    not covered: audit.history (KeptKnowingly: tax law)
-    not covered: audit.old (NobodyInIt)
+    not covered: audit.history (Retained: tax law)
+    not covered: audit.old (NoPersonalData)
     not covered: letters (omission not accepted): list it
 
   photos             bounded until 2027-01-31 00:00 UTC

@@ -1,5 +1,6 @@
 //! The JSON form of the omissions and failures that block a request or a target.
 
+use domicile_api::rights_workflow::AcceptedBecause;
 use domicile_requests::model;
 use domicile_requests::view::RequestView;
 use serde::{Deserialize, Serialize};
@@ -26,10 +27,10 @@ pub struct Omission {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Acceptance)]
 pub struct Acceptance {
-    /// Why the omission was accepted: `NobodyInIt` (the omitted object holds no data on the workflow's data subjects), `ErasedOtherwise`
-    /// (the data is erased by other means) or `KeptKnowingly` (the data is retained deliberately). `PendingReview` means that a Domicile
+    /// Why the omission was accepted: `NoPersonalData` (the omitted object holds no data on the workflow's data subjects), `ErasedSeparately`
+    /// (the data is erased by other means) or `Retained` (the data is retained deliberately). `PendingReview` means that a Domicile
     /// upgrade revealed the omission, and an administrator has not yet added a rule for it or accepted it.
-    #[schema(example = "NobodyInIt")]
+    #[schema(example = "NoPersonalData")]
     pub reason: String,
     /// The explanation given by the user who accepted the omission.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -49,8 +50,9 @@ impl From<model::Omission> for Omission {
 
 impl From<model::Acceptance> for Acceptance {
     fn from(acceptance: model::Acceptance) -> Self {
+        let known = serde_json::from_value::<AcceptedBecause>(acceptance.reason.as_str().into());
         Self {
-            reason: acceptance.reason,
+            reason: known.map_or(acceptance.reason, |reason| reason.to_string()),
             because: acceptance.because,
         }
     }

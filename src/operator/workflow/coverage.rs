@@ -107,7 +107,7 @@ pub fn rules_complete_condition(observed: &ObservedState) -> ConditionDraft {
     {
         match find_acceptance(observed, target, finding) {
             Some(accepted) => accepted_omissions.push(format!(
-                "{} in target {target} (reason: {:?})",
+                "{} in target {target} (reason: {})",
                 accepted.omission, accepted.reason
             )),
             None => {

@@ -460,7 +460,8 @@ async fn omission_holds_request_and_is_reported_with_its_remedy() {
             (&view["state"], &view["heldUp"]),
             (&json!("closed"), &Value::Null)
         );
-        let expected = json!([{"about": "audit.history", "accepted": {"reason": "NobodyInIt"}}]);
+        let expected =
+            json!([{"about": "audit.history", "accepted": {"reason": "NoPersonalData"}}]);
         assert_eq!(view["steps"][0]["omissions"], expected);
         wait_until(
             "the metrics show no finding and no held request",
