@@ -36,7 +36,6 @@ use domicile_api::names::rights::FRONT_DESK;
 use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_gateway::validate::MAX_RECEIPT_AGE;
 use domicile_operator::workflow::{effective_rules, observe::read_rules_files};
-use domicile_rules::deadlines::PrivacyRequestKind;
 use domicile_spreadsheet::file_format::file_too_large;
 use domicile_spreadsheet::grid::MAX_FILE_BYTES;
 use domicile_spreadsheet::settings::{
@@ -96,10 +95,10 @@ pub struct ImportArgs {
     /// Channel through which the requests were received.
     #[arg(long, default_value = "operator", value_parser = ["api", "operator", "agent", "registry"])]
     pub channel: String,
-    /// Request type for all rows: deletion, access, correction or opt-out. To map a value in the spreadsheet to a type instead, use
-    /// VALUE=TYPE, for example "Suppression=deletion".
+    /// Request type for all rows: deletion, access, correction or opt-out. Deletion applies only to rows that name no type. To map a value
+    /// in the spreadsheet to a type instead, use VALUE=TYPE, for example "Suppression=deletion". VALUE=skip skips its rows.
     #[arg(long, value_name = "[WORD=]KIND", value_parser = settings::parse_kind_setting, help_heading = SPREADSHEET_HEADING)]
-    pub kind: Vec<(Option<String>, PrivacyRequestKind)>,
+    pub kind: Vec<settings::KindSetting>,
     /// Comma-separated purposes of the opt-outs that name none: sale, advertising, profiling, sensitive, marketing or processing. To set
     /// the purposes for a value in the spreadsheet instead, use VALUE=PURPOSES, for example "Objection=marketing".
     #[arg(long, value_name = "[VALUE=]PURPOSES", value_parser = settings::parse_purpose_setting, help_heading = SPREADSHEET_HEADING)]
@@ -148,22 +147,12 @@ const SPREADSHEET_HEADING: &str = "Spreadsheet options";
 impl ImportArgs {
     /// Converts the flags into the settings of the spreadsheet parser.
     fn settings(&self) -> ImportSettings {
-        let default_kind = self
-            .kind
-            .iter()
-            .find(|(cell_value, _)| cell_value.is_none());
-        let kind_mappings = self
-            .kind
-            .iter()
-            .filter_map(|(cell_value, kind)| Some((cell_value.clone()?, *kind)));
-        ImportSettings {
+        let mut settings = ImportSettings {
             sheet: self.sheet.clone(),
             encoding: self.encoding.clone(),
             separator: self.separator,
             header: self.header,
             columns: self.column.clone(),
-            kind: default_kind.map(|(_, kind)| *kind),
-            kind_labels: kind_mappings.collect(),
             purposes: self.purposes.clone(),
             laws: self.regime.clone(),
             date_order: self.dates,
@@ -171,7 +160,12 @@ impl ImportArgs {
             hidden_rows: self.hidden_rows,
             row_groups: self.rows.clone(),
             digits: self.digits.clone(),
+            ..ImportSettings::default()
+        };
+        for kind in &self.kind {
+            settings.add_kind(kind.clone());
         }
+        settings
     }
 }
 

@@ -4,8 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use domicile_rules::deadlines::rules::PrivacyRequestKind;
-
 use crate::column_names::IdentifierFormat;
 use crate::columns::ColumnRole;
 use crate::dates::{self, ParsedDate};
@@ -80,45 +78,33 @@ impl RowParser<'_> {
         ambiguities.push(Ambiguity::new(message, "dates", orders));
     }
 
-    /// Reports an ambiguity if there is no request type column, or none of its values is
-    /// recognized.
+    /// Reports an ambiguity if there is no request type column, or if another column fits better.
     pub(crate) fn check_request_types(&self, rows: &[&Row], ambiguities: &mut Vec<Ambiguity>) {
         if self.settings.kind.is_some() {
             return;
         }
-        let kinds = [
-            PrivacyRequestKind::Deletion,
-            PrivacyRequestKind::Access,
-            PrivacyRequestKind::Correction,
-            PrivacyRequestKind::OptOut,
-        ]
-        .map(|k| k.to_string());
-        // One type for all rows is not offered if a column may hold the types: it could turn access
-        // requests into deletions.
-        let build_ambiguity =
-            |message: &str| match request_type_columns(rows, self.columns).as_slice() {
-                [] => Ambiguity::new(message, "kind", kinds.clone()),
-                candidates => Ambiguity {
-                    message: format!("{message}{}", list_candidates(candidates)),
-                    choices: column_choices(candidates, "kind"),
-                },
-            };
-        let Some(column) = self.column_index(&ColumnRole::RequestType) else {
-            if self.columns_resolved {
-                ambiguities.push(build_ambiguity(
-                    "no column is recognized as the request type",
-                ));
+        let column = self.column_index(&ColumnRole::RequestType);
+        let message = match column {
+            None if self.columns_resolved => {
+                "no column is recognized as the request type".to_owned()
             }
-            return;
-        };
-        if !self.request_type_cache.is_empty()
-            && self.request_type_cache.values().all(Vec::is_empty)
-        {
-            let message = format!(
+            Some(column) if self.request_type_cache.values().all(Option::is_none) => format!(
                 "no value in column {} is recognized as a request type",
                 column_letters(column)
-            );
-            ambiguities.push(build_ambiguity(&message));
+            ),
+            _ => return,
+        };
+        // One type for all rows is not offered if a column may hold the types: it could turn other
+        // requests into deletions.
+        let candidates = request_type_columns(rows, self.columns);
+        if !candidates.is_empty() {
+            ambiguities.push(Ambiguity {
+                message: message + &list_candidates(&candidates),
+                choices: column_choices(&candidates, "kind"),
+            });
+        } else if column.is_none() {
+            let kinds = ["deletion", "access", "correction", "opt-out"];
+            ambiguities.push(Ambiguity::new(message, "kind", kinds));
         }
     }
 

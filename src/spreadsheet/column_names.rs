@@ -28,6 +28,15 @@ pub fn normalize(text: &str) -> String {
     normalized
 }
 
+/// Splits text into normalized words.
+pub(crate) fn normalized_words(text: &str) -> Vec<String> {
+    // Compose first, because some applications store a letter and its accent as separate code
+    // points.
+    let text: String = text.nfkc().collect();
+    let words = text.split(|c: char| !c.is_alphanumeric()).map(normalize);
+    words.filter(|word| !word.is_empty()).collect()
+}
+
 /// Groups of identifier names that are equivalent, so that a column matches whichever name the
 /// `RightsWorkflow` resource uses.
 const IDENTIFIER_SYNONYMS: [&str; 5] = [

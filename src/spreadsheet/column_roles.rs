@@ -164,7 +164,7 @@ fn role_candidates(
         };
         indexes_where(&|name| column_topic(name) == Some(expected_topic) && !is_identifier(name))
     };
-    if settings.kind.is_none() {
+    if settings.overriding_kind().is_none() {
         candidates.push((
             ColumnRole::RequestType,
             indexes_for_topic(ColumnTopic::RequestType),

@@ -423,7 +423,7 @@ fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, H
             }
             ColumnRole::Received => dates::parse_date(&cell.text) != ParsedDate::Invalid,
             ColumnRole::RequestType => {
-                filled().count() > 1 && !parse_request_types(&cell.text, &[]).is_empty()
+                filled().count() > 1 && parse_request_types(&cell.text, &[]).is_some()
             }
             _ => false,
         };

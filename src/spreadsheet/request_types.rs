@@ -1,7 +1,10 @@
 //! Recognizes the type of a privacy request (deletion, access, correction, opt-out) from the text
 //! in a cell of an imported spreadsheet, in many languages.
+//!
+//! A label counts only as a whole. Any further word can limit or reverse it, as in "Delete credit
+//! card" and "Cancel deletion", so the user is asked about every other label.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::LazyLock;
 
 use domicile_rules::deadlines::rules::PrivacyRequestKind;
@@ -10,217 +13,153 @@ use unicode_normalization::UnicodeNormalization as _;
 use crate::ParsedSpreadsheet;
 use crate::column_names::normalize;
 use crate::columns::ColumnRole;
+use crate::grid::is_invisible;
+use crate::opt_out_phrases::OptOutPhrase;
+use crate::settings::{Ambiguity, LabelSetting};
 
-/// Limits on the length and number of the unrecognized labels that the user is asked to map.
+/// Limits on the length and number of the labels that the user is asked about at once.
 const MAX_UNKNOWN_LABEL_BYTES: usize = 60;
 pub(crate) const MAX_UNKNOWN_LABELS: usize = 12;
-/// Text with more words is a sentence, not a label. "Right to erasure (right to be forgotten)" has
-/// seven.
-const MAX_LABEL_WORDS: usize = 8;
-/// The maximum number of words per item in a cell that lists several request types.
-const MAX_LISTED_WORDS: usize = 4;
 
-/// The stems that identify each request type. A stem matches at the start of a word and may extend
-/// over the following words.
+/// The labels of each request type, separated by commas. [`OptOutPhrase`] reads most opt-outs.
 ///
-/// A stem must not also match unrelated text that is common in this column, such as "forgot",
-/// "cancellation" or "wissen" (German for "to know").
-const STEMS: [(PrivacyRequestKind, &str); 4] = [
+/// A label must have no other meaning in any language. "Suppression" is a deletion in French, but
+/// an opt-out in English.
+const LABELS: [(PrivacyRequestKind, &str); 4] = [
     (
         PrivacyRequestKind::Deletion,
-        "rtbf delet eras forgetme tobeforgotten losch datenlosch kontolosch entfern vergessenwerden effac droitaloubli supprimer \
-         suppressiondesdonnees supres suprim borra elimin cancellazion cancellare oblio verwijder wistgegevens gegevenswissen \
-         vergetelheid vergetenteworden exclusao excluir apag esquecim usun skasow slett radera slette poista 削除 删除 刪除 삭제 удал",
+        "deletion, delete, erasure, erase, deletion request, delete request, erasure request, request to delete, request for deletion, \
+         request for erasure, right to delete, right to deletion, right to erasure, data deletion, data erasure, data deletion request, \
+         delete data, delete my data, delete all data, erase my data, delete personal data, delete personal information, \
+         delete my personal data, delete my personal information, account deletion, delete account, delete my account, RTBF, forget me, \
+         right to be forgotten, right to erasure (right to be forgotten), \
+         Löschung, löschen, Datenlöschung, Kontolöschung, Löschantrag, Löschanfrage, Recht auf Löschung, Recht auf Vergessenwerden, \
+         effacement, droit à l'effacement, droit à l'oubli, suppression des données, \
+         supresión, derecho de supresión, derecho al olvido, eliminación, borrado, \
+         cancellazione dei dati, diritto alla cancellazione, diritto all'oblio, verwijdering, gegevenswissing, recht op vergetelheid, \
+         eliminação, apagamento, exclusão de dados, usunięcie danych, sletning, sletting, radering, tietojen poistaminen, \
+         削除, 個人情報の削除, 删除, 刪除, 삭제, удаление",
     ),
     (
         PrivacyRequestKind::Access,
-        "access auskunft selbstauskunft datenauskunft acces accesso inzage dostep innsyn indsigt registerutdrag copyof copyofdata \
-         datenkopie kopie righttoknow requesttoknow dsar portabilit portabilid \
-         datenubertragbar 開示 访问 查阅 열람 доступ",
+        "access, access request, data access, data access request, right of access, right to access, subject access request, \
+         data subject access request, SAR, SAR request, DSAR, know, right to know, request to know, info request, information request, \
+         request for information, copy of data, copy of my data, portability, data portability, \
+         Auskunft, Selbstauskunft, Datenauskunft, Auskunftsersuchen, Recht auf Auskunft, Datenkopie, Datenübertragbarkeit, \
+         accès, droit d'accès, portabilité, acceso, derecho de acceso, portabilidad, accesso, acesso, portabilidade, inzage, dostęp, \
+         innsyn, indsigt, registerutdrag, 開示, 访问, 查阅, 열람, доступ",
     ),
     (
         PrivacyRequestKind::Correction,
-        "correct rectif berichtig datenberichtig korrektur korrig rettif corregir correg corrig rettelse sprostow rattelse 訂正 更正 \
-         정정 исправ",
+        "correction, correct, correction request, data correction, request to correct, right to correct, rectification, rectify, \
+         right to rectification, update data, data update, update my data, \
+         Berichtigung, Datenberichtigung, Korrektur, Recht auf Berichtigung, droit de rectification, rectificación, corrección, \
+         rettifica, rectificatie, correctie, retificação, correção, rettelse, rättelse, sprostowanie, 訂正, 更正, 정정, исправление",
     ),
-    (
-        PrivacyRequestKind::OptOut,
-        "optout unsubscribe donotsell dontsell dontshare donotshare nosell widerspr werbewiderspr oppos object bezwaar \
-         sprzeciw optar 利用停止 退出",
-    ),
+    (PrivacyRequestKind::OptOut, "利用停止, 退出"),
 ];
-/// Labels that name a type only as the whole text: "SAR" also begins "Sarah", and "know" occurs in
-/// any sentence.
-const EXACT_LABELS: [(PrivacyRequestKind, &str); 3] = [
-    (PrivacyRequestKind::OptOut, "stopmarketing"),
-    (
-        PrivacyRequestKind::Access,
-        "sar sarrequest know inforequest informationrequest requestforinformation",
-    ),
-    (
-        PrivacyRequestKind::Correction,
-        "updatedata dataupdate updatemydata",
-    ),
-];
-/// Negation words. They prevent a match for every request type except opt-out ("Do not sell").
-const NEGATIONS: &str = "not no don dont never nicht kein keine keinen nie ne pas non jamais nunca niet geen nao nie ej inte ikke ei не";
 
-/// Stems that limit a deletion to part of the data, as in "Delete from newsletter". The user must
-/// map such a label, because a deletion erases everything.
-const PARTIAL_SCOPES: &str = "marketing newsletter nieuwsbrief boletin mailing list verteiler diffusion subscri abonn advertis werb \
-     publici reclame promo prospection cookie duplicat dublette doublon only partial teilweise except";
-
-/// [`STEMS`] in normalized form, computed once because every row is compared with them.
-static NORMALIZED_STEMS: LazyLock<Vec<(PrivacyRequestKind, Vec<String>)>> = LazyLock::new(|| {
-    let entries = STEMS.iter();
-    entries
-        .map(|(kind, stems)| {
-            (
-                *kind,
-                stems.split_ascii_whitespace().map(normalize).collect(),
-            )
-        })
-        .collect()
+static KINDS_BY_LABEL: LazyLock<HashMap<String, PrivacyRequestKind>> = LazyLock::new(|| {
+    let entries = LABELS
+        .iter()
+        .flat_map(|(kind, labels)| labels.split(',').map(|label| (label_key(label), *kind)));
+    entries.collect()
 });
 
-/// Splits text into normalized words.
-pub(crate) fn normalized_words(text: &str) -> Vec<String> {
-    // Compose first, because some applications store a letter and its accent as separate code
-    // points.
-    let text: String = text.nfkc().collect();
-    let words = text.split(|c: char| !c.is_alphanumeric()).map(normalize);
-    words.filter(|word| !word.is_empty()).collect()
-}
-
-/// Returns whether a stem is in a script that does not separate words with spaces.
-fn is_unspaced(stem: &str) -> bool {
-    stem.chars().all(|c| c >= '\u{1100}')
-}
-
-/// Parses a single request type. Returns `None` if the text matches no type or several types, or is
-/// a sentence.
-///
-/// `overrides` holds the user's mappings from labels to types, which take precedence.
-#[must_use]
-pub fn parse_request_type(
-    text: &str,
-    overrides: &[(String, PrivacyRequestKind)],
-) -> Option<PrivacyRequestKind> {
-    let normalized = normalize(text);
-    if let Some((_, kind)) = overrides
-        .iter()
-        .find(|(word, _)| normalize(word) == normalized)
-    {
-        return Some(*kind);
-    }
-    let is_label = |labels: &str| labels.split(' ').any(|label| label == normalized);
-    if let Some((kind, _)) = EXACT_LABELS.iter().find(|(_, labels)| is_label(labels)) {
-        return Some(*kind);
-    }
-    let words = normalized_words(text);
-    if words.len() > MAX_LABEL_WORDS {
-        return None;
-    }
-    let suffixes: Vec<String> = (0..words.len())
-        .map(|n| words.get(n..).unwrap_or_default().concat())
-        .collect();
-    let matches_stem = |stem: &String| {
-        suffixes.iter().any(|end| end.starts_with(stem))
-            || is_unspaced(stem) && normalized.contains(stem)
+/// Returns the form in which labels are compared: without case, accents, spaces and the punctuation
+/// that joins words. Symbols remain, because "Delete?" and "Delete ✗" do not mean "Delete".
+pub(crate) fn label_key(text: &str) -> String {
+    let is_symbol = |c: &char| {
+        !(c.is_alphanumeric()
+            || c.is_whitespace()
+            || is_invisible(*c)
+            || "-_.,'’\"“”()".contains(*c))
     };
-    let mut matching = NORMALIZED_STEMS
-        .iter()
-        .filter(|(_, stems)| stems.iter().any(matches_stem));
-    let (Some((kind, _)), None) = (matching.next(), matching.next()) else {
-        return None;
-    };
-    // "SAR/Deletion" names two types, although "SAR" is no stem.
-    let is_access = |word: &String| matches!(word.as_str(), "sar" | "know");
-    if *kind != PrivacyRequestKind::Access && words.iter().any(is_access) {
-        return None;
-    }
-    let limits_scope = |word: &String| PARTIAL_SCOPES.split(' ').any(|stem| word.starts_with(stem));
-    if *kind == PrivacyRequestKind::Deletion && words.iter().any(limits_scope) {
-        return None;
-    }
-    let permits_negation =
-        *kind == PrivacyRequestKind::OptOut && !normalized.contains("unsubscribe");
-    (!is_negated(&words) || permits_negation).then_some(*kind)
+    let mut key = normalize(text);
+    key.extend(text.nfkc().filter(is_symbol));
+    key
 }
 
-fn is_negated(words: &[String]) -> bool {
-    words
-        .iter()
-        .any(|word| NEGATIONS.split(' ').any(|negation| negation == word))
+/// Returns the user's answer for a label, which is empty if its rows are skipped.
+fn find_answer(text: &str, answers: &[LabelSetting]) -> Option<Vec<PrivacyRequestKind>> {
+    let key = label_key(text);
+    let answer = answers.iter().rfind(|a| label_key(&a.label) == key)?;
+    Some(answer.kind.into_iter().collect())
 }
 
-/// Parses a cell that may list several request types, such as `Access; Deletion`. Returns none if
-/// the cell is not recognized.
+fn parse_label(text: &str, answers: &[LabelSetting]) -> Option<PrivacyRequestKind> {
+    if let Some(kinds) = find_answer(text, answers) {
+        return kinds.first().copied();
+    }
+    let known = KINDS_BY_LABEL.get(&label_key(text)).copied();
+    known.or_else(|| {
+        OptOutPhrase::parse(text)
+            .is_request
+            .then_some(PrivacyRequestKind::OptOut)
+    })
+}
+
+/// Parses a label, or a list of labels such as `Access; Deletion`. The user's `answers` take
+/// precedence. Returns `None` if the cell is not recognized, and no types if the user skips it.
 #[must_use]
 pub fn parse_request_types(
     text: &str,
-    overrides: &[(String, PrivacyRequestKind)],
-) -> Vec<PrivacyRequestKind> {
-    // In "Do not sell, share or delete", the negation extends past the comma.
-    let commas_separate = !is_negated(&normalized_words(text));
-    let is_separator = |c: char| ";|+\n".contains(c) || commas_separate && ",&".contains(c);
-    let parts: Vec<&str> = text
-        .split(is_separator)
-        .filter(|p| !normalize(p).is_empty())
-        .collect();
-    let is_overridden = overrides
-        .iter()
-        .any(|(word, _)| normalize(word) == normalize(text));
-    if parts.len() > 1 && !is_overridden {
-        let listed: Vec<Option<PrivacyRequestKind>> = parts
-            .iter()
-            .map(|part| parse_request_type(part, overrides))
-            .collect();
-        let kinds: BTreeSet<PrivacyRequestKind> = listed.iter().flatten().copied().collect();
-        // Only short labels form a list. Clauses of a sentence do not.
-        if !listed.contains(&None)
-            && parts
-                .iter()
-                .all(|part| normalized_words(part).len() <= MAX_LISTED_WORDS)
+    answers: &[LabelSetting],
+) -> Option<Vec<PrivacyRequestKind>> {
+    if let Some(kinds) = find_answer(text, answers) {
+        return Some(kinds);
+    }
+    let mut kinds = BTreeSet::new();
+    for part in text.split([';', '|', '+', '\n']) {
+        let mut is_negated = false;
+        for item in part
+            .split([',', '&'])
+            .filter(|item| !item.trim().is_empty())
         {
-            return kinds.into_iter().collect();
-        }
-        if kinds.len() > 1 {
-            return Vec::new();
+            // In "Do not sell, delete", the negation may extend past the comma.
+            match parse_label(item, answers).filter(|_| !is_negated) {
+                Some(kind) => kinds.insert(kind),
+                // As in "Opt out of sale, sharing and profiling".
+                None if OptOutPhrase::parse(part).is_request => {
+                    kinds.insert(PrivacyRequestKind::OptOut)
+                }
+                None => return None,
+            };
+            is_negated |= OptOutPhrase::parse(item).is_prohibition;
         }
     }
-    parse_request_type(text, overrides).into_iter().collect()
+    (!kinds.is_empty()).then(|| kinds.into_iter().collect())
 }
 
-/// Returns each distinct recognized label in the request type column, with the types that it maps
-/// to.
-///
-/// The user reviews this mapping so that a misinterpreted label cannot cause an erasure.
+/// Returns whether text is a label rather than free text, which may hold personal data.
+pub(crate) fn is_label(text: &str) -> bool {
+    text.len() <= MAX_UNKNOWN_LABEL_BYTES && !text.contains(['\n', '\r', '@'])
+}
+
+/// Returns the question about a label that is not recognized, unless `text` is free text.
+pub(crate) fn label_question(text: &str) -> Option<Ambiguity> {
+    let choices = ["access", "correction", "opt-out", "deletion", "skip"];
+    is_label(text).then(|| {
+        let message = format!(
+            "which request type does \"{text}\" mean? A deletion erases all of the data subject's data"
+        );
+        Ambiguity::new(message, "kind", choices.map(|choice| format!("{text}={choice}")))
+    })
+}
+
+/// Returns each distinct recognized label in the request type column, with its types, for the user
+/// to review.
 #[must_use]
 pub fn recognized_labels(
     spreadsheet: &ParsedSpreadsheet,
-    overrides: &[(String, PrivacyRequestKind)],
+    answers: &[LabelSetting],
 ) -> Vec<(String, Vec<PrivacyRequestKind>)> {
-    let mut labels: Vec<(String, String, Vec<PrivacyRequestKind>)> = Vec::new();
-    for text in request_type_cells(spreadsheet) {
-        let normalized = normalize(text);
-        if labels
-            .iter()
-            .all(|(_, existing, _)| *existing != normalized)
-        {
-            let kinds = parse_request_types(text, overrides);
-            labels.extend((!kinds.is_empty()).then(|| (text.to_owned(), normalized, kinds)));
-        }
-    }
-    labels
-        .into_iter()
-        .map(|(text, _, kind)| (text, kind))
+    let mut keys = HashSet::new();
+    request_type_cells(spreadsheet)
+        .filter(|text| keys.insert(label_key(text)))
+        .filter_map(|text| Some((text.to_owned(), parse_request_types(text, answers)?)))
+        .filter(|(_, kinds)| !kinds.is_empty())
         .collect()
-}
-
-/// Returns whether text is short enough to be a label rather than a sentence.
-pub(crate) fn is_label(text: &str) -> bool {
-    text.len() <= MAX_UNKNOWN_LABEL_BYTES && !text.contains(['\n', '\r'])
 }
 
 /// Iterates over the non-blank values in the request type column.
@@ -233,116 +172,101 @@ fn request_type_cells(spreadsheet: &ParsedSpreadsheet) -> impl Iterator<Item = &
     cells.map(|cell| cell.text.trim())
 }
 
-/// Returns the distinct unrecognized labels in the request type column, so that the user can map
-/// them to types.
-#[must_use]
-pub fn unrecognized_labels(
-    spreadsheet: &ParsedSpreadsheet,
-    overrides: &[(String, PrivacyRequestKind)],
-) -> Vec<String> {
-    let mut columns = spreadsheet.columns.iter();
-    let column = columns.find(|c| c.role == ColumnRole::RequestType);
-    let header = column.and_then(|c| c.name.as_deref());
-    let header = header.map(normalize).unwrap_or_default();
-    let mut labels: Vec<(String, String)> = Vec::new();
-    for text in request_type_cells(spreadsheet) {
-        let normalized = normalize(text);
-        let is_known = normalized.is_empty()
-            || normalized == header
-            || labels.iter().any(|(_, existing)| *existing == normalized)
-            || !parse_request_types(text, overrides).is_empty();
-        if is_label(text) && !is_known {
-            labels.push((text.to_owned(), normalized));
-        }
-        if labels.len() == MAX_UNKNOWN_LABELS {
-            break;
-        }
-    }
-    labels.into_iter().map(|(text, _)| text).collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use PrivacyRequestKind::{Access, Correction, Deletion, OptOut};
+
     use super::*;
 
     #[test]
-    fn recognizes_types_in_many_languages_without_guessing() {
-        for (text, expected) in [
-            ("Deletion", Some(PrivacyRequestKind::Deletion)),
-            ("Löschung gem. Art. 17", Some(PrivacyRequestKind::Deletion)),
-            ("droit à l'effacement", Some(PrivacyRequestKind::Deletion)),
-            ("DSAR", Some(PrivacyRequestKind::Access)),
-            ("Auskunft", Some(PrivacyRequestKind::Access)),
-            ("Rectification", Some(PrivacyRequestKind::Correction)),
-            ("Do not sell", Some(PrivacyRequestKind::OptOut)),
-            ("ｄｅｌｅｔｉｏｎ", Some(PrivacyRequestKind::Deletion)),
-            ("access and deletion", None),
-            ("Access / Unsubscribe", None),
-            ("Do not unsubscribe", None),
-            // "Suppression" means opt-out in English, but deletion in French.
-            ("suppression", None),
-            ("", None),
-            (
-                "Right to erasure (\u{201c}right to be forgotten\u{201d})",
-                Some(PrivacyRequestKind::Deletion),
-            ),
-            ("Lo\u{308}schung", Some(PrivacyRequestKind::Deletion)),
-            ("個人情報の削除", Some(PrivacyRequestKind::Deletion)),
-            (
-                "Recht auf Vergessenwerden",
-                Some(PrivacyRequestKind::Deletion),
-            ),
-            // A wrong guess here would erase a data subject who did not request it.
-            ("Customer asks what data we hold about him", None),
-            ("Customer asks", None),
-            ("Delete from marketing", None),
-            ("Erase marketing data", None),
-            ("Delete from mailing list", None),
-            ("Aus dem Newsletter entfernen", None),
-            ("Delete duplicate account", None),
-            ("User asks to update the address", None),
-            ("Möchte wissen, was Sie gespeichert haben", None),
-            ("Passwort vergessen", None),
-            ("Do not delete my account", None),
-            ("Bitte nicht löschen", None),
-            ("Cancellation of the subscription", None),
-            ("She wants to know whether we ever delete anything", None),
-        ] {
-            assert_eq!(parse_request_type(text, &[]), expected, "{text}");
-        }
-        let overrides = [("Suppression".to_owned(), PrivacyRequestKind::Deletion)];
-        assert_eq!(
-            parse_request_type(" suppression", &overrides),
-            Some(PrivacyRequestKind::Deletion)
-        );
-    }
-
-    #[test]
-    fn recognizes_common_labels_and_label_lists() {
-        use PrivacyRequestKind::{Access, Correction, Deletion, OptOut};
-        let cases: [(&str, &[PrivacyRequestKind]); 19] = [
-            ("SAR", &[Access]),
-            ("Info Request", &[Access]),
-            ("Know", &[Access]),
-            ("Portability", &[Access]),
-            ("Data Portability", &[Access]),
+    fn recognizes_whole_labels_and_lists_of_them() {
+        let cases: [(&str, &[PrivacyRequestKind]); 17] = [
+            ("Deletion", &[Deletion]),
+            ("ｄｅｌｅｔｉｏｎ", &[Deletion]),
+            ("droit à l’effacement", &[Deletion]),
+            ("Right to erasure (“right to be forgotten”)", &[Deletion]),
+            ("Lo\u{308}schung", &[Deletion]),
+            ("個人情報の削除", &[Deletion]),
             ("RTBF", &[Deletion]),
+            ("SAR", &[Access]),
+            ("Data Portability", &[Access]),
+            ("Auskunft", &[Access]),
+            ("Rectification", &[Correction]),
             ("Update Data", &[Correction]),
+            ("Do not sell", &[OptOut]),
+            ("Opt out of sale, sharing and profiling", &[OptOut]),
             ("Access; Deletion", &[Deletion, Access]),
             ("Know, Delete", &[Deletion, Access]),
             ("Do Not Sell; Delete", &[Deletion, OptOut]),
-            ("Deletion, Art. 17", &[Deletion]),
-            ("Sarah", &[]),
-            ("Let me know", &[]),
-            ("Access/Deletion", &[]),
-            ("SAR/Deletion", &[]),
-            ("Know or Delete", &[]),
-            ("Access, not deletion", &[]),
-            ("Do not sell, share or delete", &[]),
-            ("Know; Delete; Other", &[]),
         ];
         for (text, expected) in cases {
-            assert_eq!(parse_request_types(text, &[]), expected, "{text}");
+            assert_eq!(
+                parse_request_types(text, &[]).as_deref(),
+                Some(expected),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn does_not_guess() {
+        for text in [
+            "",
+            "Cancel deletion",
+            "Stop deletion",
+            "Delete phone number",
+            "Delete credit card",
+            "Delete from marketing",
+            "Deletion, postponed",
+            "Delete?",
+            "Delete ✗",
+            "Delete; ✗",
+            "Bitte nicht löschen",
+            "削除しない",
+            "suppression",
+            "access and deletion",
+            "Access/Deletion",
+            "Access, not deletion",
+            "Know; Delete; Other",
+            "Do not sell, delete",
+            "Do not sell, share or delete",
+            "Do not unsubscribe",
+            "No objection",
+            "Cancel opt-out",
+            "Marketing",
+            "Sarah",
+        ] {
+            assert_eq!(parse_request_types(text, &[]), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn no_label_is_recognized_with_another_word() {
+        for (kind, labels) in LABELS {
+            for label in labels.split(',') {
+                assert_eq!(parse_request_types(label, &[]), Some(vec![kind]), "{label}");
+                for text in [
+                    format!("xyz {label}"),
+                    format!("{label} xyz"),
+                    format!("{label}xyz"),
+                ] {
+                    assert_eq!(parse_request_types(&text, &[]), None, "{text}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn answer_applies_only_to_its_label() {
+        let answers = ["Suppression", "✓"].map(|label| LabelSetting {
+            label: label.to_owned(),
+            kind: Some(Deletion),
+        });
+        for text in [" suppression", "✓"] {
+            assert_eq!(parse_request_types(text, &answers), Some(vec![Deletion]));
+        }
+        for text in ["Suppression?", "✗", "-"] {
+            assert_eq!(parse_request_types(text, &answers), None, "{text}");
         }
     }
 }

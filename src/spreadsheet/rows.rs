@@ -18,7 +18,7 @@ use crate::grid::{Grid, Row};
 use crate::identifiers::{parse_identifier_values, strip_apostrophe};
 use crate::purposes::parse_purposes;
 use crate::regimes::parse_regimes;
-use crate::request_types::{MAX_UNKNOWN_LABELS, parse_request_types};
+use crate::request_types::{MAX_UNKNOWN_LABELS, label_key, label_question, parse_request_types};
 use crate::requests::ImportedRequest;
 use crate::settings::{
     Ambiguity, DateOrder, DigitCount, ImportSettings, RowAction, WorkflowContext,
@@ -56,7 +56,7 @@ pub(crate) struct RowParser<'t> {
     identifier_columns: Vec<IdentifierColumn<'t>>,
     /// Parse results by cell text, cached because many rows have the same date or request type.
     pub(crate) date_cache: HashMap<String, ParsedDate>,
-    pub(crate) request_type_cache: HashMap<String, Vec<PrivacyRequestKind>>,
+    pub(crate) request_type_cache: HashMap<String, Option<Vec<PrivacyRequestKind>>>,
 }
 
 /// A column that holds an identifier of the data subject.
@@ -182,6 +182,8 @@ impl<'t> RowParser<'t> {
                 Some(exclusions::HIDDEN_REASON)
             } else if is_header(row) {
                 Some("repeated header row")
+            } else if self.request_types(row).is_ok_and(<[_]>::is_empty) {
+                Some("left out by request type")
             } else {
                 excluded.get(&row.number).copied()
             };
@@ -226,7 +228,11 @@ impl<'t> RowParser<'t> {
         questions: &mut BTreeMap<String, Ambiguity>,
     ) -> Result<Vec<ImportedRequest>, RowError> {
         let identifiers = self.parse_identifiers(row)?;
-        let kinds = self.request_types(row)?;
+        let kinds = self.request_types(row).inspect_err(|_| {
+            if let Some(text) = self.request_type_text(row) {
+                questions.extend(label_question(text).map(|question| (label_key(text), question)));
+            }
+        })?;
         if kinds.iter().any(|kind| !kind.is_manual()) {
             for (target, requirements) in &self.workflow.requirements {
                 if let Some(missing) = requirements.missing(|name| identifiers.contains_key(name)) {
@@ -271,11 +277,10 @@ impl<'t> RowParser<'t> {
         questions: &mut BTreeMap<String, Ambiguity>,
     ) -> Result<Vec<OptOutPurpose>, RowError> {
         let column = self.column_index(&ColumnRole::RequestType);
-        let cell = column.and_then(|column| row.cell(column));
-        let text = cell.map_or("", |cell| cell.text.trim());
+        let text = self.request_type_text(row).unwrap_or_default();
         parse_purposes(text, self.settings).map_err(|unclear| {
             if let Some(question) = unclear.to_ambiguity(text) {
-                questions.entry(normalize(text)).or_insert(question);
+                questions.entry(label_key(text)).or_insert(question);
             }
             let message = "the purpose is unclear: name it, as in \"Opt out of marketing\"";
             RowError::new(column, message)
@@ -319,19 +324,21 @@ impl<'t> RowParser<'t> {
         Ok(identifiers)
     }
 
-    /// Returns the request types of a row.
+    fn request_type_text<'r>(&self, row: &'r Row) -> Option<&'r str> {
+        let cell = row.cell(self.column_index(&ColumnRole::RequestType)?)?;
+        Some(cell.text.trim())
+    }
+
+    /// Returns the request types of a row, which are none if the user skips its label.
     pub(crate) fn request_types(&self, row: &Row) -> Result<&[PrivacyRequestKind], RowError> {
-        if let Some(kind) = &self.settings.kind {
-            return Ok(std::slice::from_ref(kind));
-        }
         let column = self.column_index(&ColumnRole::RequestType);
         let cell = column.and_then(|column| row.cell(column));
-        let cell = cell.ok_or_else(|| RowError::new(column, "the request type is missing"))?;
-        let recognized = self
-            .request_type_cache
-            .get(&cell.text)
-            .filter(|kinds| !kinds.is_empty());
-        recognized.map(Vec::as_slice).ok_or_else(|| {
+        let Some(cell) = cell.filter(|_| self.settings.overriding_kind().is_none()) else {
+            let kind = self.settings.kind.as_ref().map(std::slice::from_ref);
+            return kind.ok_or_else(|| RowError::new(column, "the request type is missing"));
+        };
+        let recognized = self.request_type_cache.get(&cell.text);
+        recognized.and_then(Option::as_deref).ok_or_else(|| {
             RowError::new(
                 column,
                 "the request type is not recognized: enter deletion, access, correction or opt-out",

@@ -52,6 +52,21 @@ pub enum DigitCount {
     Exactly(usize),
 }
 
+/// What a label in the request type column means, according to the user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LabelSetting {
+    pub label: String,
+    /// `None` skips the rows with this label.
+    pub kind: Option<PrivacyRequestKind>,
+}
+
+/// A value of the `kind` setting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KindSetting {
+    AllRows(PrivacyRequestKind),
+    Label(LabelSetting),
+}
+
 /// The purposes that the user has chosen for some opt-outs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PurposeSetting {
@@ -69,7 +84,7 @@ pub enum SettingError {
     #[error("expected a date such as 2026-12-31")]
     ReceivedDate,
     #[error(
-        "expected deletion, access, correction or opt-out, or VALUE=TYPE, such as Suppression=deletion"
+        "expected deletion, access, correction or opt-out, or VALUE=TYPE, such as Suppression=deletion, or VALUE=skip"
     )]
     RequestType,
     #[error(
@@ -108,10 +123,9 @@ pub struct ImportSettings {
     /// Maps columns, by name or letters, to roles: an identifier name, `kind`, `law`, `received`,
     /// `message`, `status`, or empty to ignore the column.
     pub columns: Vec<(String, String)>,
-    /// The request type of every row, regardless of the row's content.
+    /// The request type of every row. See [`Self::overriding_kind`].
     pub kind: Option<PrivacyRequestKind>,
-    /// Maps labels in the request type column to request types.
-    pub kind_labels: Vec<(String, PrivacyRequestKind)>,
+    pub kind_labels: Vec<LabelSetting>,
     pub purposes: Vec<PurposeSetting>,
     /// The laws of every row, regardless of the row's content.
     pub laws: Vec<String>,
@@ -127,6 +141,21 @@ pub struct ImportSettings {
 }
 
 impl ImportSettings {
+    /// Returns the request type that replaces the request type column. A deletion never does, because
+    /// it would erase data subjects who asked for something else. It applies to rows without a type.
+    #[must_use]
+    pub fn overriding_kind(&self) -> Option<PrivacyRequestKind> {
+        self.kind
+            .filter(|kind| *kind != PrivacyRequestKind::Deletion)
+    }
+
+    pub fn add_kind(&mut self, setting: KindSetting) {
+        match setting {
+            KindSetting::AllRows(kind) => self.kind = Some(kind),
+            KindSetting::Label(label) => self.kind_labels.push(label),
+        }
+    }
+
     /// Parses and applies one setting, such as a [`SettingChoice`] that resolves an ambiguity.
     pub fn apply(&mut self, setting: &str, value: &str) -> Result<(), SettingError> {
         match setting {
@@ -137,10 +166,7 @@ impl ImportSettings {
                 self.header = Some(row.map_err(|_| SettingError::HeaderRow)?);
             }
             "column" => self.columns.push(parse_column_mapping(value)?),
-            "kind" => match parse_kind_setting(value)? {
-                (Some(label), kind) => self.kind_labels.push((label, kind)),
-                (None, kind) => self.kind = Some(kind),
-            },
+            "kind" => self.add_kind(parse_kind_setting(value)?),
             "purposes" => self.purposes.push(parse_purpose_setting(value)?),
             "regime" => self.laws.push(value.to_owned()),
             "dates" => self.date_order = Some(parse_date_order(value)?),
@@ -158,10 +184,8 @@ impl ImportSettings {
 }
 
 /// Parses the `kind` setting: either a type for every row (`deletion`), or a label and its type
-/// (`Suppression=deletion`).
-pub fn parse_kind_setting(
-    text: &str,
-) -> Result<(Option<String>, PrivacyRequestKind), SettingError> {
+/// (`Suppression=deletion`, `Complaint=skip`).
+pub fn parse_kind_setting(text: &str) -> Result<KindSetting, SettingError> {
     let (label, name) = split_label(text);
     let kinds = [
         PrivacyRequestKind::Deletion,
@@ -169,11 +193,15 @@ pub fn parse_kind_setting(
         PrivacyRequestKind::Correction,
         PrivacyRequestKind::OptOut,
     ];
-    let kind = kinds
-        .into_iter()
-        .find(|kind| kind.to_string() == name)
-        .ok_or(SettingError::RequestType)?;
-    Ok((label, kind))
+    let kind = kinds.into_iter().find(|kind| kind.to_string() == name);
+    match label {
+        Some(label) if kind.is_some() || name == "skip" => {
+            Ok(KindSetting::Label(LabelSetting { label, kind }))
+        }
+        _ => kind
+            .map(KindSetting::AllRows)
+            .ok_or(SettingError::RequestType),
+    }
 }
 
 /// Parses the `purposes` setting, such as `sale,profiling` or `Objection=marketing`.
@@ -322,7 +350,10 @@ mod tests {
         assert_eq!(settings.kind, Some(PrivacyRequestKind::Access));
         assert_eq!(
             settings.kind_labels,
-            [("Suppression".to_owned(), PrivacyRequestKind::Deletion)]
+            [LabelSetting {
+                label: "Suppression".to_owned(),
+                kind: Some(PrivacyRequestKind::Deletion)
+            }]
         );
         assert_eq!(
             settings.digits,
@@ -333,6 +364,7 @@ mod tests {
         assert_eq!(settings.hidden_rows, Some(RowAction::Skip));
         for (setting, value) in [
             ("kind", "erase"),
+            ("kind", "skip"),
             ("purposes", "Objection="),
             ("purposes", "sale,processing"),
             ("digits", "customerId=0"),

@@ -41,7 +41,7 @@ pub(crate) fn identifier_columns<'c>(
             let is_number = cell.text.trim().bytes().all(|b| b.is_ascii_digit());
             !cell.text.contains('@')
                 && (is_number || dates::parse_date(&cell.text) == ParsedDate::Invalid)
-                && parse_request_types(&cell.text, &[]).is_empty()
+                && parse_request_types(&cell.text, &[]).is_none()
         })
     };
     candidates.retain(|column| {
@@ -81,7 +81,7 @@ pub(crate) fn date_columns<'c>(
 /// Returns the unused columns that may hold the request type.
 pub(crate) fn request_type_columns<'c>(rows: &[&Row], columns: &'c [Column]) -> Vec<&'c Column> {
     matching_columns(rows, columns, "", |cell| {
-        !cell.text.contains('@') && !parse_request_types(&cell.text, &[]).is_empty()
+        !cell.text.contains('@') && parse_request_types(&cell.text, &[]).is_some()
     })
 }
 

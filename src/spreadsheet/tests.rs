@@ -13,7 +13,9 @@ use jiff::civil::date;
 use crate::dates::ReceiptTime;
 use crate::requests::ImportedRequest;
 use crate::rows::RowDisposition;
-use crate::settings::{DateOrder, DigitCount, ImportSettings, RowAction, WorkflowContext};
+use crate::settings::{
+    DateOrder, DigitCount, ImportSettings, LabelSetting, RowAction, WorkflowContext,
+};
 use crate::{ParsedSpreadsheet, parse_spreadsheet, results};
 
 fn test_workflow() -> WorkflowContext {
@@ -175,8 +177,8 @@ fn reports_ambiguities_instead_of_guessing() {
             "column B=email, column C=email",
         ),
         (
-            "customerId,request,received\n1,please,2026-12-01\n".to_owned(),
-            "kind deletion, kind access, kind correction, kind opt-out",
+            "customerId,request,received\n1,x,2026-12-01\n".to_owned(),
+            "kind x=access, kind x=correction, kind x=opt-out, kind x=deletion, kind x=skip",
         ),
         (
             "customerId,received\n1,2026-12-01\n".to_owned(),
@@ -215,7 +217,10 @@ fn settings_resolve_ambiguities() {
         columns: [("who", "customerId"), ("B", "received"), ("was", "kind")]
             .map(|(a, b)| (a.to_owned(), b.to_owned()))
             .to_vec(),
-        kind_labels: vec![("Weg damit".to_owned(), PrivacyRequestKind::Deletion)],
+        kind_labels: vec![LabelSetting {
+            label: "Weg damit".to_owned(),
+            kind: Some(PrivacyRequestKind::Deletion),
+        }],
         date_order: Some(DateOrder::DayFirst),
         digits: vec![("customerId".to_owned(), DigitCount::Exactly(5))],
         ..ImportSettings::default()

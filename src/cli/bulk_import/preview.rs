@@ -131,7 +131,7 @@ pub fn render(file: &str, parsed: &ParsedSpreadsheet, with_samples: bool) -> Str
 pub fn render_labels(parsed: &ParsedSpreadsheet, settings: &ImportSettings) -> String {
     let mut out = TerminalText::default();
     let labels = recognized_labels(parsed, &settings.kind_labels);
-    if settings.kind.is_none() && !labels.is_empty() {
+    if settings.overriding_kind().is_none() && !labels.is_empty() {
         out.push_line("");
         out.push_line("  Request types:");
         for (label, kinds) in labels {

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 
 use clap::Parser as _;
+use domicile_rules::deadlines::PrivacyRequestKind;
 use domicile_spreadsheet::ParsedSpreadsheet;
 use serde_json::{Value, json};
 
@@ -99,6 +100,19 @@ fn preview_shows_sample_values_and_row_selection_flags() {
 }
 
 #[test]
+fn preview_asks_about_an_unknown_label() {
+    let text =
+        "Customer ID,Request,Received\n815,Delete,2026-12-14\n816,Cancel deletion,2026-12-14\n";
+    let output = preview::render("people.csv", &parse_csv(text, &[]), false);
+    assert!(output.contains("--kind 'Cancel deletion=skip'"), "{output}");
+    let answered = parse_csv(text, &["--kind", "Cancel deletion=skip"]);
+    assert_eq!(
+        (answered.ambiguities.len(), answered.requests().len()),
+        (0, 1)
+    );
+}
+
+#[test]
 fn oversized_file_is_reported_with_its_size() {
     let file = tempfile::NamedTempFile::new().unwrap();
     file.as_file().set_len(69 << 20).unwrap();
@@ -125,7 +139,10 @@ fn parses_flags_into_settings() {
     assert_eq!(settings.kind, Some(PrivacyRequestKind::Access));
     assert_eq!(
         settings.kind_labels,
-        [("Suppression".to_owned(), PrivacyRequestKind::Deletion)]
+        [settings::LabelSetting {
+            label: "Suppression".to_owned(),
+            kind: Some(PrivacyRequestKind::Deletion)
+        }]
     );
     assert_eq!(
         settings.digits,

@@ -10,6 +10,9 @@ use crate::settings::ImportSettings;
 /// Parses one row per label, all for the same data subject and day.
 fn parse_labels(labels: &[&str], answers: &[&str]) -> ParsedSpreadsheet {
     let mut settings = ImportSettings::default();
+    for label in ["Opt out of research", "Opt out of marketing, not sale"] {
+        settings.apply("kind", &format!("{label}=opt-out")).unwrap();
+    }
     for answer in answers {
         settings.apply("purposes", answer).unwrap();
     }

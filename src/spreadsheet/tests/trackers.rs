@@ -289,6 +289,87 @@ fn suggests_request_type_column_instead_of_single_type() {
 }
 
 #[test]
+fn each_unknown_label_is_a_question() {
+    let labels = [
+        "Cancel deletion",
+        "Delete credit card",
+        "Delete phone number",
+        "Stop deletion",
+    ];
+    let mut text = "Email,Request\na@b.example,Delete\n".to_owned();
+    text.extend(
+        labels
+            .iter()
+            .zip(1..)
+            .map(|(label, n)| format!("{n}@b.example,{label}\n")),
+    );
+    // A deletion for all rows does not answer them.
+    for choices in [&[RECEIVED][..], &[RECEIVED, DELETION]] {
+        let table = parse(&text, choices);
+        let asked = table
+            .ambiguities
+            .iter()
+            .map(|question| &*question.choices[0].value);
+        assert_eq!(
+            asked.collect::<Vec<_>>(),
+            labels.map(|label| format!("{label}=access"))
+        );
+        assert_eq!(table.requests().len(), 1);
+    }
+    let answers = [
+        RECEIVED,
+        ("kind", "Cancel deletion=skip"),
+        ("kind", "Stop deletion=skip"),
+        ("kind", "Delete credit card=correction"),
+        ("kind", "Delete phone number=correction"),
+    ];
+    let table = parse(&text, &answers);
+    assert_eq!(submitted_rows(&table), [2, 4, 5]);
+    let summary = table.summary();
+    assert_eq!(
+        (
+            summary.requests_by_type["deletion"],
+            summary.skipped,
+            summary.invalid_count()
+        ),
+        (1, 2, 0)
+    );
+}
+
+#[test]
+fn free_text_is_neither_submitted_nor_quoted() {
+    let text = format!(
+        "Email,Request\na@b.example,Delete a@b.example\nb@b.example,Delete {}\n",
+        "it ".repeat(30)
+    );
+    let table = parse(&text, &[RECEIVED]);
+    assert_eq!(
+        (submitted_rows(&table), table.summary().invalid_count()),
+        (vec![], 2)
+    );
+}
+
+#[test]
+fn deletion_for_all_rows_does_not_override_the_request_type_column() {
+    let kinds = |choices: &[(&str, &str)]| -> Vec<String> {
+        let table = parse("Email,Request\na@b.example,Access\nb@b.example,\n", choices);
+        let requests = table.requests().into_iter();
+        requests
+            .map(|(_, request)| request.kind.to_string())
+            .collect()
+    };
+    assert_eq!(kinds(&[RECEIVED, DELETION]), ["access", "deletion"]);
+    assert_eq!(
+        kinds(&[RECEIVED, DELETION, ("column", "B=")]),
+        ["deletion"; 2]
+    );
+    assert_eq!(
+        kinds(&[RECEIVED, ("kind", "correction")]),
+        ["correction"; 2]
+    );
+}
+
+#[test]
 fn message_is_submitted_and_survives_deduplication() {
     let row = "cm1@example.com,correction,2026-12-14";
     let message = |table: &ParsedSpreadsheet| {

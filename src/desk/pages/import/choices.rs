@@ -122,6 +122,7 @@ pub(super) fn describe_choice(
         ("kind", _) if key.is_empty() => {
             format!("Request type for all rows: {}", kind_label(selection))
         }
+        ("kind", _) if selection == "skip" => format!("Skip the rows with \"{key}\""),
         ("kind", _) => format!("\"{key}\" means {}", kind_label(selection)),
         ("purposes", _) => match parse_purpose_setting(value) {
             Ok(setting) => format!("\"{key}\" stops: {}", purposes_label(&setting.purposes)),
@@ -159,7 +160,9 @@ pub(super) fn kind_label(kind: &str) -> &str {
         "access" => "Access",
         "correction" => "Correction",
         "opt-out" => "Opt-out",
-        _ => "Deletion",
+        "deletion" => "Deletion",
+        "skip" => "Skip these rows",
+        other => other,
     }
 }
 

@@ -10,7 +10,7 @@ use domicile_rules::deadlines::rules;
 use domicile_spreadsheet::ParsedSpreadsheet;
 use domicile_spreadsheet::columns::{Column, ColumnRole};
 use domicile_spreadsheet::grid::column_letters;
-use domicile_spreadsheet::request_types::{recognized_labels, unrecognized_labels};
+use domicile_spreadsheet::request_types::recognized_labels;
 use domicile_spreadsheet::samples::RequestSample;
 use domicile_spreadsheet::settings::{self, Ambiguity, ImportSettings};
 use domicile_spreadsheet::summary::ImportSummary;
@@ -85,8 +85,6 @@ pub(super) struct SheetPreview {
     pub(super) columns: Vec<ColumnMapping>,
     /// The number of columns beyond `MAX_DISPLAYED_COLUMNS`, which the preview omits.
     pub(super) hidden_column_count: usize,
-    /// Values that are not recognized as request types, with the types to choose from.
-    pub(super) unknown_kinds: Vec<Question>,
     /// Recognized values, with the request types that they were mapped to.
     pub(super) known_kinds: Vec<Question>,
     pub(super) submittable_count: usize,
@@ -119,14 +117,10 @@ impl SheetPreview {
         let kinds = summary.requests_by_type.iter();
         let kinds = kinds.map(|(kind, n)| format!("{}: {n}", kind_label(kind)));
         let kinds: Vec<String> = kinds.collect();
-        let (unknown_values, known_values) = match settings.kind {
-            None => (
-                unrecognized_labels(sheet, &settings.kind_labels),
-                recognized_labels(sheet, &settings.kind_labels),
-            ),
-            Some(_) => Default::default(),
+        let known_values = match settings.overriding_kind() {
+            None => recognized_labels(sheet, &settings.kind_labels),
+            Some(_) => Vec::new(),
         };
-        let offset = unknown_values.len();
         Self {
             format: sheet.format_details.join(", "),
             row_count: sheet.row_count(),
@@ -136,11 +130,6 @@ impl SheetPreview {
                 .map(|column| column_mapping(column, choices, identifiers, labels))
                 .collect(),
             hidden_column_count: column_count.saturating_sub(MAX_DISPLAYED_COLUMNS),
-            unknown_kinds: unknown_values
-                .iter()
-                .enumerate()
-                .map(|(n, value)| kind_question(n, value, "Not a request type (skip these rows)"))
-                .collect(),
             known_kinds: known_values
                 .iter()
                 .enumerate()
@@ -148,7 +137,7 @@ impl SheetPreview {
                     let labels = kinds
                         .iter()
                         .map(|kind| kind_label(&kind.to_string()).to_owned());
-                    kind_question(offset + n, value, &labels.collect::<Vec<_>>().join(" and "))
+                    kind_question(n, value, &labels.collect::<Vec<_>>().join(" and "))
                 })
                 .collect(),
             submittable_count: summary.request_count(),
@@ -206,7 +195,7 @@ fn column_mapping(
 /// Asks which request type a cell value means. `default_label` describes the current
 /// interpretation.
 fn kind_question(n: usize, value: &str, default_label: &str) -> Question {
-    let kinds = ["deletion", "access", "correction", "opt-out"];
+    let kinds = ["deletion", "access", "correction", "opt-out", "skip"];
     let kinds =
         kinds.map(|kind| FormOption::new(format!("{value}={kind}"), kind_label(kind), false));
     let default_option = FormOption::new("", default_label, true);

@@ -234,9 +234,9 @@ impl UserJourneys {
         activate(browser, "Preview import").await;
         wait_for_text(browser, "Weg damit").await;
         self.check_page("table").await;
-        tab_to(browser, "Weg damit").await;
-        browser.press_keys(&['d']).await;
-        activate(browser, "Update preview").await;
+        tab_to(browser, "\"Weg damit\" means Access").await;
+        browser.press_keys(&[' ']).await;
+        activate(browser, "Continue").await;
         wait_for_text(browser, "Submit 1 request").await;
         activate(browser, "Submit 1 request").await;
         wait_for_text(browser, "1 submitted").await;
