@@ -21,17 +21,19 @@ const USER_PREFIX: &str = "user/";
 /// Stands for the user in entries that earlier releases wrote without one.
 pub const UNKNOWN_USER: &str = "An unknown user";
 
-/// Returns whether `user` submitted the request and therefore cannot approve it. Returns false if
-/// the submission allows self-approval. The audit log stores a submission as the action `file`.
+/// Returns the event in which `user` submitted the request. The audit log stores a submission as the
+/// action `file`.
 #[must_use]
-pub fn is_submitted_by(user: &str, history: &[AuditEvent]) -> bool {
+pub fn find_submission<'h>(user: &str, history: &'h [AuditEvent]) -> Option<&'h AuditEvent> {
     let actor = actor_id(user);
-    let is_own_submission =
-        |event: &AuditEvent| event.action == "file" && event.by.as_ref() == Some(&actor);
-    let self_approval = |event: &AuditEvent| event.details["selfApproval"] == true;
-    history
-        .iter()
-        .any(|event| is_own_submission(event) && !self_approval(event))
+    let mut events = history.iter();
+    events.find(|event| event.action == "file" && event.by.as_ref() == Some(&actor))
+}
+
+/// Returns whether `user` submitted the request, and the submission allows no self-approval.
+#[must_use]
+pub fn needs_second_approver(user: &str, history: &[AuditEvent]) -> bool {
+    find_submission(user, history).is_some_and(|event| event.details["selfApproval"] != true)
 }
 
 /// Returns the actor's display name, or `You` if the actor is `viewer`.

@@ -33,6 +33,6 @@ pub use compute_deadlines::{
     AvailableExtension, DeadlineError, ExtensionError, RequestDeadlines, compute_deadlines,
     extend_deadline,
 };
-pub use identity_verification::{may_require_approval, strictest_verification};
+pub use identity_verification::{may_require_approval, needs_verification, strictest_verification};
 pub use regimes::rules;
 pub use rules::{PrivacyRequestKind, RegimeRules, Verification};

@@ -15,6 +15,9 @@ use crate::identifiers::strip_apostrophe;
 use crate::result_columns::{RESULT_COLUMNS, original_width};
 use crate::rows::RowDisposition;
 
+/// The reason in the results of a submitted row that waits for an approval.
+pub const AWAITING_APPROVAL: &str = "awaiting approval";
+
 /// The outcome of importing a row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RowOutcome {

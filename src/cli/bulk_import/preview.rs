@@ -11,6 +11,7 @@ use domicile_spreadsheet::ParsedSpreadsheet;
 use domicile_spreadsheet::columns::ColumnRole;
 use domicile_spreadsheet::purposes::join_purposes;
 use domicile_spreadsheet::request_types::recognized_labels;
+use domicile_spreadsheet::results::AWAITING_APPROVAL;
 use domicile_spreadsheet::rows::RowDisposition;
 use domicile_spreadsheet::settings::{Ambiguity, ImportSettings};
 use domicile_spreadsheet::summary::ImportSummary;
@@ -198,7 +199,7 @@ impl SubmissionTotals {
         let awaiting = report
             .outcomes
             .values()
-            .filter(|o| o.reason == super::submission::AWAITING_APPROVAL);
+            .filter(|o| o.reason == AWAITING_APPROVAL);
         Self {
             submitted,
             awaiting_approval: awaiting.count(),
@@ -232,5 +233,9 @@ pub fn render_summary(
         ". See {} for the result of each row\n",
         results_path.display()
     );
+    if totals.awaiting_approval > 0 {
+        text += "To start the waiting requests, verify the identities and approve them in `kubectl domicile desk`, as a user with \
+                 the role domicile-desk-lead\n";
+    }
     (text, totals.not_submitted == 0)
 }

@@ -16,7 +16,7 @@ use crate::gateway_session::{GatewaySession, TOKEN_TTL_SECONDS};
 use domicile_api::rights_workflow::Regime;
 use domicile_gateway::api::MAX_BULK_REQUESTS;
 use domicile_spreadsheet::requests::ImportedRequest;
-use domicile_spreadsheet::results::{RowOutcome, SubmissionOutcomes};
+use domicile_spreadsheet::results::{AWAITING_APPROVAL, RowOutcome, SubmissionOutcomes};
 
 /// Maximum size of a batch. The gateway accepts bodies of up to 4 MiB.
 const MAX_BATCH_BYTES: usize = 3 << 20;
@@ -26,9 +26,6 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Age at which the gateway session is reopened, before its token expires.
 const SESSION_REFRESH_AGE: Duration = Duration::from_secs(TOKEN_TTL_SECONDS.unsigned_abs() / 2);
-
-/// The reason in the results of a submitted row that another user must approve.
-pub const AWAITING_APPROVAL: &str = "awaiting approval";
 
 /// The gateway's response to a batch.
 #[derive(Debug)]

@@ -48,7 +48,7 @@ use self::payload::PayloadKind;
 use self::preview::{InputControl, PreviousAnswer, Question, SheetPreview};
 use super::notice::Notice;
 use super::subject_data::load_keyring;
-use super::submit::submission_rejection;
+use super::submit::{approval, submission_rejection};
 use super::{FormOption, Freshness, Page, Tab, UserExtension, render_failed};
 use crate::state::Desk;
 use crate::user::User;
@@ -74,6 +74,8 @@ struct ImportPreview {
     previous_answers: Vec<PreviousAnswer>,
     channels: Vec<FormOption>,
     laws: Vec<FormOption>,
+    /// Whether the user can state that the identities are verified.
+    offers_statement: bool,
     /// The digest of the previewed choices. A submission is accepted only if its choices have the
     /// same digest.
     choices_digest: String,
@@ -86,6 +88,10 @@ impl ImportPreview {
     fn submittable_count(&self) -> usize {
         let sheet = self.sheet.as_ref().filter(|_| self.questions.is_empty());
         sheet.map_or(0, |sheet| sheet.submittable_count)
+    }
+
+    fn submits_deletions(&self) -> bool {
+        self.questions.is_empty() && self.sheet.as_ref().is_some_and(|sheet| sheet.has_deletions)
     }
 }
 
@@ -203,6 +209,7 @@ async fn handle_upload(
                 keyring,
                 parsed,
                 upload.channel,
+                form.field("verified").is_some(),
             );
             return job.into_streaming_response(form, permit).map(Box::new);
         }
@@ -225,7 +232,13 @@ async fn handle_upload(
     let body = ImportPage {
         error: None,
         max_file_bytes: MAX_FILE_BYTES,
-        preview: Some(build_preview(desk, &upload, &parse_result, choices_digest)),
+        preview: Some(build_preview(
+            desk,
+            &user,
+            &upload,
+            &parse_result,
+            choices_digest,
+        )),
     };
     let marker = body
         .preview
@@ -279,6 +292,7 @@ fn parser_context(workflow: &Workflow, now: Timestamp) -> WorkflowContext {
 
 fn build_preview(
     desk: &Desk,
+    user: &User,
     upload: &Upload,
     parse_result: &Result<ParsedSpreadsheet, Ambiguity>,
     choices_digest: String,
@@ -299,6 +313,7 @@ fn build_preview(
         laws: preview::law_options(&desk.workflow.regimes, choices.values("regime").next()),
         sheet: parsed
             .map(|sheet| SheetPreview::new(sheet, choices, settings, &desk.identifiers, labels)),
+        offers_statement: approval::offers_statement(desk, user),
         choices_digest,
         payload_marker: Uuid::new_v4().to_string(),
     }

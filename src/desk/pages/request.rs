@@ -327,7 +327,7 @@ fn build_page(
     let resolution = details.view.resolution();
     let needs_other_approver = task == Some(TaskKind::Approve)
         && !resolution.approved
-        && audit_events::is_submitted_by(&user.name, &details.history);
+        && audit_events::needs_second_approver(&user.name, &details.history);
     let mut actions = AvailableActions::new(&details, task, user.permissions, now);
     actions.approve &= !needs_other_approver;
     let decided_original = details

@@ -6,8 +6,10 @@
 //! gateway (the HTTPS API for requests). Personal data never appears in a URL.
 //!
 //! - `form`: parses and validates the form's fields
+//! - `approval`: decides which requests wait for an approval
 //! - `duplicates`: finds an open request of the same type for the same data subject
 
+pub(super) mod approval;
 mod duplicates;
 mod form;
 
@@ -31,6 +33,7 @@ use domicile_gateway::validate::SubmissionMode;
 use domicile_ledger::desk::RequestDetails;
 use domicile_ledger::log_fields::RequestIds;
 use domicile_ledger::{EncryptedSubmission, LedgerError, SubmitResult, retry_while_unavailable};
+use domicile_requests::actions::RequestAction;
 use domicile_requests::model::{Channel, PrivacyRequestKind, RequestState};
 use domicile_rules::deadlines::rules;
 use domicile_spreadsheet::rows::MAX_MESSAGE_CHARS;
@@ -92,6 +95,8 @@ struct SubmitPage<'a> {
     /// Whether the checkbox that confirms a missing identifier is checked. `None` hides the
     /// checkbox, because any single identifier is enough to search all targets.
     incomplete: Option<bool>,
+    /// Whether the user states that the identity is verified. `None` hides the checkbox.
+    verified: Option<bool>,
     message: &'a str,
     max_message_chars: usize,
     /// `None` hides the field, because the workflow sends no email.
@@ -212,7 +217,7 @@ pub(super) async fn submit_request(
         Err(PrepareError::Rejected(response)) => return *response,
     };
     let id = prepared.submission.id;
-    match submit_batch(&desk, &user, &[prepared.encrypted])
+    match submit_batch(&desk, &user, &[&prepared], form.verified)
         .await
         .as_deref()
     {
@@ -288,18 +293,8 @@ async fn validate_and_encrypt(
     } else {
         prepare_submission(request, mode, Some(key), &desk.workflow, &keyring)
     };
-    // Appeals and restrictions of processing also await approval without the two-person rule.
-    if let Ok(PreparedSubmission {
-        submission,
-        encrypted,
-        ..
-    }) = &mut prepared
-        && submission.needs_approval
-        && !desk.requires_two_person_approval(submission.kind, &submission.regimes)
-    {
-        encrypted
-            .options
-            .insert("selfApproval".to_owned(), true.into());
+    if let Ok(prepared) = &mut prepared {
+        approval::require_approval(desk, prepared);
     }
     prepared.map_err(|problem| {
         if problem.faults.is_empty() {
@@ -317,16 +312,20 @@ async fn validate_and_encrypt(
 }
 
 /// Submits requests in one batch and records the user in the audit log. The caller must check the
-/// user's permission.
+/// user's permission. With `is_verified`, the user also approves the deletions, if permitted. If
+/// that fails, they wait until the form is sent again.
 pub(super) async fn submit_batch(
     desk: &Desk,
     user: &User,
-    encrypted: &[EncryptedSubmission],
+    prepared: &[&PreparedSubmission],
+    is_verified: bool,
 ) -> Result<Vec<SubmitResult>, LedgerError> {
+    let encrypted: Vec<EncryptedSubmission> =
+        prepared.iter().map(|item| item.encrypted.clone()).collect();
     let actor = audit_events::actor_id(&user.name);
     let (ledger, targets, actor) = (&desk.writer, &*desk.workflow.targets, &*actor);
     let results = retry_while_unavailable(SUBMISSION_TIMEOUT, || {
-        ledger.submit_from_desk(encrypted, targets, actor)
+        ledger.submit_from_desk(&encrypted, targets, actor)
     })
     .await?;
     let pairs = encrypted.iter().zip(&results);
@@ -334,6 +333,28 @@ pub(super) async fn submit_batch(
     let created = RequestIds(created.map(|(encrypted, _)| encrypted.id));
     if !created.is_empty() {
         info!(request = %created, "request accepted");
+        desk.notifier.notify();
+    }
+    let verified: Vec<Uuid> = prepared
+        .iter()
+        .zip(&results)
+        .filter(|(item, _)| is_verified && approval::is_approved_by_statement(desk, user, item))
+        .filter_map(|(item, result)| match result {
+            SubmitResult::Created => Some(item.submission.id),
+            SubmitResult::Duplicate(id) => Some(*id),
+            SubmitResult::Conflict(_) => None,
+        })
+        .collect();
+    if !verified.is_empty() {
+        retry_while_unavailable(SUBMISSION_TIMEOUT, || {
+            ledger.apply_bulk_action(
+                &verified,
+                actor,
+                &RequestAction::Approve,
+                RequestState::AwaitingApproval,
+            )
+        })
+        .await?;
         desk.notifier.notify();
     }
     Ok(results)
@@ -440,6 +461,7 @@ fn render_form(
             .into(),
         identifiers: identifier_fields.collect(),
         incomplete: can_be_incomplete.then_some(form.incomplete),
+        verified: approval::offers_statement(desk, user).then_some(form.verified),
         contact: desk.workflow.mail.as_ref().map(|_| form.contact.as_str()),
         message: &form.message,
         max_message_chars: MAX_MESSAGE_CHARS,
@@ -461,8 +483,9 @@ struct ReceiptPage {
     id: Uuid,
     due: DueDate,
     acknowledge_by: Option<DisplayTime>,
-    /// Whether another user must approve the request.
     needs_approval: bool,
+    /// Whether the user could give that approval.
+    may_approve: bool,
     can_view_request: bool,
     duplicate: Option<Uuid>,
 }
@@ -489,7 +512,9 @@ pub(super) async fn receipt_page(
         Err(e) => return ledger_unavailable(&e),
     };
     // Without the verb `get`, users can see only the requests that they submitted.
-    if !user.permissions.get && !audit_events::is_submitted_by(&user.name, &details.history) {
+    if !user.permissions.get
+        && audit_events::find_submission(&user.name, &details.history).is_none()
+    {
         return forbidden(&desk, &user, "get");
     }
     let view = details.view;
@@ -507,6 +532,12 @@ pub(super) async fn receipt_page(
             .filter(|_| view.notices.is_empty())
             .map(DisplayTime::from),
         needs_approval: view.state == RequestState::AwaitingApproval,
+        may_approve: user.permissions.approve
+            && !audit_events::needs_second_approver(&user.name, &details.history)
+            && !view
+                .appeal
+                .original_deciders
+                .contains(&audit_events::actor_id(&user.name)),
         can_view_request: user.permissions.get,
         duplicate: params.ok().and_then(|Query(params)| params.duplicate),
     };

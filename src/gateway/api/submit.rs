@@ -29,6 +29,7 @@ use domicile_ledger::encryption::Keyring;
 use domicile_ledger::log_fields::record_request_id;
 use domicile_ledger::{EncryptedSubmission, SubmitResult, retry_while_unavailable};
 use domicile_requests::workflow_file::Workflow;
+use domicile_rules::deadlines::needs_verification;
 
 /// Maximum number of requests in a bulk submission.
 pub const MAX_BULK_REQUESTS: usize = 1000;
@@ -41,7 +42,7 @@ struct PendingSubmission {
     prepared: PreparedSubmission,
     labels: SubmissionLabels,
     /// Whether the request waits for an approval that its own submitter may give. That is the case
-    /// if the submitter set `needsApproval` and the two-person rule does not apply.
+    /// unless the two-person rule applies.
     self_approvable: bool,
 }
 
@@ -66,11 +67,13 @@ fn prepare_for_caller(
     let two_person_rule = caller.staff.is_some()
         && workflow
             .requires_two_person_approval(prepared.submission.kind, &prepared.submission.regimes);
-    let self_approvable = prepared.submission.needs_approval && !two_person_rule;
+    let is_unverified = caller.staff.is_some_and(|staff| !staff.approve)
+        && needs_verification(&prepared.submission.regimes, prepared.submission.kind);
     // Set after the content hash is computed: a retry must still match if the rule or the caller's
     // role changed in between.
-    prepared.submission.needs_approval |= two_person_rule;
-    prepared.encrypted.needs_approval |= two_person_rule;
+    prepared.submission.needs_approval |= two_person_rule || is_unverified;
+    prepared.encrypted.needs_approval = prepared.submission.needs_approval;
+    let self_approvable = prepared.submission.needs_approval && !two_person_rule;
     let labels = SubmissionLabels::new(&prepared.submission, prepared.deadlines.governing);
     Ok(PendingSubmission {
         prepared,

@@ -26,3 +26,14 @@ pub fn strictest_verification(
 pub fn may_require_approval(regimes: &[Regime], kind: PrivacyRequestKind) -> bool {
     matches!(strictest_verification(regimes, kind), Ok((v, _)) if v != Verification::Never)
 }
+
+/// Returns whether a request that staff enter waits until its identity is verified. A deletion does,
+/// because it cannot be undone. Staff may not know which regime applies, so one that permits
+/// verification is enough.
+#[must_use]
+pub fn needs_verification(regimes: &[Regime], kind: PrivacyRequestKind) -> bool {
+    kind == PrivacyRequestKind::Deletion
+        && regimes
+            .iter()
+            .any(|regime| may_require_approval(&[*regime], kind))
+}

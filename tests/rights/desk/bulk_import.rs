@@ -129,7 +129,8 @@ async fn imports_spreadsheet_as_previewed_without_duplicates() {
         let link = Regex::new("href=\"/requests/([-0-9a-f]{36})\"").unwrap();
         let id = link.captures(&submitted.text).unwrap()[1].to_owned();
         let view = fixture.ledger.get_request(id.parse().unwrap()).await;
-        assert_eq!((view.channel, view.state), (Channel::Operator, RequestState::Open));
+        assert_eq!((view.channel, view.state), (Channel::Operator, RequestState::AwaitingApproval));
+        assert!(submitted.text.contains(">1 of these requests<"), "{}", submitted.text);
         let results = submit_multipart_form(&fixture, &submitted, "/file/table/results", &[]).await;
         assert!(results.headers["content-disposition"].to_str().unwrap().starts_with("attachment"));
         assert!(results.text.contains(&format!("{CANARY}@mail.example;Weg damit;{id};filed;")), "{}", results.text);
@@ -139,8 +140,9 @@ async fn imports_spreadsheet_as_previewed_without_duplicates() {
         fixture.set_user(team_lead("ben"));
         let questions = upload(&fixture, &csv).await;
         let preview = submit_multipart_form(&fixture, &questions, IMPORT_PATH, &answers).await;
-        let reimported = submit_multipart_form(&fixture, &preview, IMPORT_PATH, &[("do", "file")]).await;
+        let reimported = submit_multipart_form(&fixture, &preview, IMPORT_PATH, &[("verified", "yes"), ("do", "file")]).await;
         assert!(reimported.text.contains("0 submitted, 1 already submitted"), "{}", reimported.text);
+        assert_eq!(fixture.ledger.state(id.parse().unwrap()).await, RequestState::Open);
         // The state in a preview's form is valid only for the user who loaded it.
         fixture.set_user(team_lead("ada"));
         let other_users_form = submit_multipart_form(&fixture, &preview, IMPORT_PATH, &[("do", "file")]).await;
@@ -150,6 +152,25 @@ async fn imports_spreadsheet_as_previewed_without_duplicates() {
             assert!(!page.text.contains(CANARY), "{}", page.text);
         }
         assert!(!captured_logs().contains(CANARY));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn submits_nothing_until_an_unknown_label_is_answered() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let today = Timestamp::now().strftime("%F");
+        let csv = format!("Email,Request,Received\na@mail.example,Delete,{today}\nb@mail.example,Cancel deletion,{today}\n");
+        let questions = upload(&fixture, &csv).await;
+        submit_multipart_form(&fixture, &questions, IMPORT_PATH, &[("do", "file")]).await;
+        assert!(fixture.ledger.counts().await.empty);
+
+        let answers = [("say.kind", "Cancel deletion=skip"), ("do", "look")];
+        let preview = submit_multipart_form(&fixture, &questions, IMPORT_PATH, &answers).await;
+        let results = submit_multipart_form(&fixture, &preview, IMPORT_PATH, &[("do", "file")]).await;
+        assert!(results.text.contains(">1 submitted<") && results.text.contains("left out by request type"), "{}", results.text);
     })
     .await;
 }

@@ -7,12 +7,15 @@ use domicile::api::rights_desk::RequestKind;
 use domicile::requests::model::{Channel, PrivacyRequestKind, RequestState};
 use jiff::{ToSpan as _, Zoned};
 
+use super::appeals::assert_shows;
 use super::fixture::{
     CANARY, DeskFixture, PageResponse, desk_with_second_identifier, new_desk, read_only_user,
     team_lead,
 };
 use crate::log::captured_logs;
 use crate::with_timeout;
+
+const STATEMENT: &str = "name=\"verified\"";
 
 /// Asserts that the response redirects to a receipt and returns the new request's ID.
 pub(super) fn submitted_id(page: &PageResponse) -> String {
@@ -46,7 +49,7 @@ async fn resubmitted_form_creates_one_request() {
             (
                 PrivacyRequestKind::Deletion,
                 Channel::Operator,
-                RequestState::Open
+                RequestState::AwaitingApproval
             )
         );
         let receipt = fixture.get(&format!("/filed/{id}")).await;
@@ -93,6 +96,56 @@ async fn resubmitted_form_creates_one_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_waits_unless_an_approver_states_that_the_identity_is_verified() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        let submit = async |fixture: &DeskFixture, fields: &str| {
+            let form = fixture.get("/file").await;
+            let fields = format!("kind=deletion&channel=operator&{fields}");
+            let id = submitted_id(&fixture.submit_form(&form, "/file", &fields).await);
+            let state = fixture.ledger.state(id.parse().unwrap()).await;
+            (id, state)
+        };
+        let mut clerk = team_lead("ben");
+        (clerk.permissions.approve, clerk.permissions.get) = (false, false);
+        fixture.set_user(clerk);
+        assert!(!fixture.get("/file").await.text.contains(STATEMENT));
+        let (id, state) = submit(&fixture, "who.email=a%40mail.example&verified=yes").await;
+        assert_eq!(state, RequestState::AwaitingApproval);
+        assert_shows(
+            &fixture.get(&format!("/filed/{id}")).await,
+            "Another user must approve",
+        );
+
+        // A team of one approves later, or with the form.
+        fixture.set_user(team_lead("ada"));
+        assert_shows(&fixture.get("/file").await, STATEMENT);
+        let (id, state) = submit(&fixture, "who.email=b%40mail.example").await;
+        assert_eq!(state, RequestState::AwaitingApproval);
+        assert_shows(
+            &fixture.get(&format!("/filed/{id}")).await,
+            "until you or a colleague",
+        );
+        let page = fixture.get(&format!("/requests/{id}")).await;
+        fixture
+            .submit_form(&page, &format!("/requests/{id}/approve"), "")
+            .await;
+        assert_eq!(
+            fixture.ledger.state(id.parse().unwrap()).await,
+            RequestState::Open
+        );
+
+        let (id, state) = submit(&fixture, "who.email=c%40mail.example&verified=yes").await;
+        assert_eq!(state, RequestState::Open);
+        assert_shows(
+            &fixture.get(&format!("/requests/{id}")).await,
+            "You approved the request",
+        );
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn second_person_rule_prevents_self_approval() {
     with_timeout(async {
         let mut fixture = DeskFixture::new().await;
@@ -103,11 +156,9 @@ async fn second_person_rule_prevents_self_approval() {
             strict.with_two_person_approval(&[RequestKind::Deletion]),
         ));
         let form = fixture.get("/file").await;
-        let id = submitted_id(
-            &fixture
-                .submit_form(&form, "/file", &form_fields("deletion"))
-                .await,
-        );
+        assert!(!form.text.contains(STATEMENT), "{}", form.text);
+        let fields = form_fields("deletion") + "&verified=yes";
+        let id = submitted_id(&fixture.submit_form(&form, "/file", &fields).await);
         let receipt = fixture.get(&format!("/filed/{id}")).await;
         assert!(
             receipt

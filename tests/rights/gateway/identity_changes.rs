@@ -50,7 +50,9 @@ async fn holds_opt_outs_and_steps_keep_their_meaning() {
         let fixture = GatewayFixture::new().await;
         fixture.kube.grant(
             "ada",
-            &["get", "create", "update", "hold", "identify", "lookup"],
+            &[
+                "get", "create", "update", "hold", "identify", "approve", "lookup",
+            ],
         );
         fixture.kube.grant("ben", &["get", "hold"]);
         let (mut workflow, worker) = (fixture.workflow(), fixture.worker());

@@ -3,8 +3,8 @@
 use axum::body::Body;
 use axum::http::Request;
 use domicile::api::rights_desk::RequestKind;
-use domicile::cli::bulk_import::submission::AWAITING_APPROVAL;
 use domicile::spreadsheet::parse_spreadsheet;
+use domicile::spreadsheet::results::AWAITING_APPROVAL;
 use domicile::spreadsheet::settings::{ImportSettings, WorkflowContext};
 
 use super::fixture::RunningGateway;
@@ -131,6 +131,23 @@ async fn spreadsheet_from_clerk_is_audited_and_waits_for_approval() {
             audit_log(&fixture, id).await,
             ["file user/clerk", "approve user/ada"]
         );
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletion_from_staff_who_may_not_approve_waits_for_verification() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let gateway = start_gateway(&fixture, &[]).await;
+        for (user, state) in [
+            ("clerk", "awaiting-approval"),
+            ("ada", "open"),
+            ("forms", "open"),
+        ] {
+            let submitted = submit(&gateway, user, &deletion_request(user)).await;
+            assert_eq!(submitted.body["state"], state, "{user}");
+        }
     })
     .await;
 }

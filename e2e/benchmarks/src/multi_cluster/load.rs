@@ -237,8 +237,9 @@ impl Client {
                 require_id(&response, response.body["id"].as_str()).map(Some)
             }
             Self::Desk(client) => {
-                let form =
-                    format!("key={number}&kind=deletion&channel=operator&who.customerId={number}");
+                let form = format!(
+                    "key={number}&kind=deletion&verified=yes&channel=operator&who.customerId={number}"
+                );
                 let response = client.post_form("/file", form).await?;
                 let location = response.location.as_deref();
                 let id = location.and_then(|url| url.strip_prefix("/filed/")?.split('?').next());

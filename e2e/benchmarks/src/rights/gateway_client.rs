@@ -81,7 +81,7 @@ impl GatewayEndpoint {
             json!({ "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role",
                 "metadata": { "name": role, "namespace": namespace },
                 "rules": [{ "apiGroups": ["domicile.dev"], "resources": ["rightsworkflows/requests"],
-                    "resourceNames": [workflow], "verbs": ["create", "get", "list", "update"] }] }),
+                    "resourceNames": [workflow], "verbs": ["create", "get", "list", "update", "approve"] }] }),
             json!({ "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding",
                 "metadata": { "name": role, "namespace": namespace },
                 "roleRef": { "apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": role },

@@ -88,6 +88,7 @@ pub(super) struct SheetPreview {
     /// Recognized values, with the request types that they were mapped to.
     pub(super) known_kinds: Vec<Question>,
     pub(super) submittable_count: usize,
+    pub(super) has_deletions: bool,
     pub(super) kind_counts: String,
     /// The number of opt-outs for each combination of purposes, formatted.
     pub(super) purpose_counts: Vec<String>,
@@ -141,6 +142,7 @@ impl SheetPreview {
                 })
                 .collect(),
             submittable_count: summary.request_count(),
+            has_deletions: summary.requests_by_type.contains_key("deletion"),
             kind_counts: kinds.join(", "),
             purpose_counts: summary
                 .opt_outs

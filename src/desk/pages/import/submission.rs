@@ -21,11 +21,11 @@ use domicile_gateway::preparation::{
 use domicile_gateway::problem::Problem;
 use domicile_gateway::validate::SubmissionMode;
 use domicile_ledger::encryption::Keyring;
-use domicile_ledger::{EncryptedSubmission, LedgerError, MAX_SUBMISSIONS_PER_BATCH, SubmitResult};
+use domicile_ledger::{LedgerError, MAX_SUBMISSIONS_PER_BATCH, SubmitResult};
 use domicile_requests::model::PrivacyRequestKind;
 use domicile_spreadsheet::ParsedSpreadsheet;
 use domicile_spreadsheet::requests::ImportedRequest;
-use domicile_spreadsheet::results::{self, RowOutcome, SubmissionOutcomes};
+use domicile_spreadsheet::results::{self, AWAITING_APPROVAL, RowOutcome, SubmissionOutcomes};
 use domicile_spreadsheet::rows::RowDisposition;
 use futures::{FutureExt as _, stream};
 use jiff::Timestamp;
@@ -36,7 +36,7 @@ use tracing::warn;
 use super::payload::{self, PayloadKind};
 use super::upload::ImportForm;
 use super::{html_response, page_layout};
-use crate::pages::submit::submit_batch;
+use crate::pages::submit::{approval, submit_batch};
 use crate::state::Desk;
 use crate::ui_text::{capitalize, short_reference};
 use crate::user::User;
@@ -53,6 +53,8 @@ pub(super) struct ImportJob {
     keyring: Keyring,
     sheet: Arc<ParsedSpreadsheet>,
     channel: String,
+    /// The user states that the requesters' identities are verified.
+    is_verified: bool,
     /// The indices of the rows that are to be submitted.
     request_indices: Vec<usize>,
     /// How many of `request_indices` have been processed.
@@ -75,6 +77,7 @@ struct ResultRow {
 #[template(path = "table_results.html")]
 struct ResultsPage<'a> {
     submitted: usize,
+    awaiting_approval: usize,
     already_submitted: usize,
     not_submitted: usize,
     rows: Vec<ResultRow>,
@@ -101,6 +104,7 @@ impl ImportJob {
         keyring: Keyring,
         sheet: ParsedSpreadsheet,
         channel: String,
+        is_verified: bool,
     ) -> Self {
         let rows = sheet.rows.iter().enumerate();
         let requests =
@@ -110,6 +114,7 @@ impl ImportJob {
             user,
             keyring,
             channel,
+            is_verified,
             request_indices: requests.map(|(index, _)| index).collect(),
             sheet: Arc::new(sheet),
             processed: 0,
@@ -198,13 +203,18 @@ impl ImportJob {
         )>,
     ) -> Result<(), LedgerError> {
         let ready = prepared.iter().filter_map(|(_, item)| item.as_ref().ok());
-        let encrypted: Vec<EncryptedSubmission> =
-            ready.map(|item| item.encrypted.clone()).collect();
-        let results = submit_batch(&self.desk, &self.user, &encrypted).await?;
+        let ready: Vec<&PreparedSubmission> = ready.collect();
+        let results = submit_batch(&self.desk, &self.user, &ready, self.is_verified).await?;
         let mut results = results.into_iter();
         for (key, item) in prepared {
             let outcome = match item {
-                Ok(item) => results.next().map(|results| row_outcome(results, &item)),
+                Ok(item) => {
+                    let is_approved = self.is_verified
+                        && approval::is_approved_by_statement(&self.desk, &self.user, &item);
+                    results
+                        .next()
+                        .map(|result| row_outcome(result, &item, is_approved))
+                }
                 Err(problem) => Some(not_submitted(String::new(), problem.detail)),
             };
             self.outcomes.extend(outcome.map(|outcome| (key, outcome)));
@@ -291,18 +301,24 @@ fn prepare_row(
     // the CLI deduplicate against each other.
     let client = format!("user/system:serviceaccount:{}:{FRONT_DESK}", desk.namespace);
     let key = scoped_idempotency_key(&client, &request.idempotency_key());
-    prepare_submission(
+    let mut prepared = prepare_submission(
         body,
         SubmissionMode::Bulk(n),
         Some(key),
         &desk.workflow,
         keyring,
-    )
+    )?;
+    approval::require_approval(desk, &mut prepared);
+    Ok(prepared)
 }
 
 /// Converts the ledger's response to the values of the results file, in which `filed` means
 /// submitted.
-fn row_outcome(submit_result: SubmitResult, prepared: &PreparedSubmission) -> RowOutcome {
+fn row_outcome(
+    submit_result: SubmitResult,
+    prepared: &PreparedSubmission,
+    is_approved: bool,
+) -> RowOutcome {
     let id = prepared.submission.id;
     let (reference, result) = match submit_result {
         SubmitResult::Duplicate(existing_id) if existing_id != id => (existing_id, "filed before"),
@@ -312,10 +328,11 @@ fn row_outcome(submit_result: SubmitResult, prepared: &PreparedSubmission) -> Ro
             return not_submitted(existing_id.to_string(), message.to_owned());
         }
     };
+    let is_waiting = reference == id && prepared.submission.needs_approval && !is_approved;
     RowOutcome {
         reference: reference.to_string(),
         result: result.to_owned(),
-        reason: String::new(),
+        reason: if is_waiting { AWAITING_APPROVAL } else { "" }.to_owned(),
     }
 }
 
@@ -350,6 +367,10 @@ fn results_page<'a>(
     let rows = failed.into_iter().chain(others).take(MAX_DISPLAYED_ROWS);
     ResultsPage {
         submitted,
+        awaiting_approval: outcomes
+            .values()
+            .filter(|o| o.reason == AWAITING_APPROVAL)
+            .count(),
         already_submitted,
         not_submitted: candidates.count() - submitted - already_submitted,
         rows: rows

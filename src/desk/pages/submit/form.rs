@@ -50,6 +50,8 @@ pub(super) struct SubmissionForm {
     pub(super) identifiers: BTreeMap<String, String>,
     /// The user has confirmed that a required identifier is not known yet.
     pub(super) incomplete: bool,
+    /// The user states that the requester's identity is verified.
+    pub(super) verified: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,6 +129,7 @@ impl SubmissionForm {
                 "contact" => form.contact = value,
                 "channel" => form.channel = value,
                 "message" => form.message = value,
+                "verified" => form.verified = true,
                 "incomplete" => form.incomplete = true,
                 other => {
                     if let Some(identifier) = other.strip_prefix(IDENTIFIER_FIELD_PREFIX) {
