@@ -263,6 +263,12 @@ fn redirect(location: &str) -> Response {
     (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response()
 }
 
+/// Redirects to the request on which the user has just acted. That page's controls are disabled, so
+/// that a second click in the same place does nothing.
+fn redirect_after_action(id: uuid::Uuid) -> Response {
+    redirect(&format!("/requests/{id}?done"))
+}
+
 fn request_not_found() -> Response {
     Notice::new("Request not found")
         .paragraph("Enter the full reference number of the request, or the 12-character short form that the desk displays. Closed requests \

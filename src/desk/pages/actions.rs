@@ -2,8 +2,8 @@
 //! approve, deny, extend or close it.
 //!
 //! Each form carries the version of the request that the page showed, and the ledger rejects the
-//! action if the request has changed since. Afterwards the user sees the next request that waits
-//! for the same kind of manual work (task), or the reason why nothing changed.
+//! action if the request has changed since. Afterwards the user sees the same request, or the
+//! reason why nothing changed.
 
 use std::sync::Arc;
 
@@ -12,7 +12,6 @@ use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::{Extension, Form};
 use domicile_ledger::actions::ConditionalOutcome;
-use domicile_ledger::desk::TaskKind;
 use domicile_ledger::{ActionOutcome, retry_while_unavailable};
 use domicile_requests::actions::{Refusal, RefusalReason, RequestAction, is_legal_citation};
 use domicile_requests::deadline_extension::extended_deadline;
@@ -27,13 +26,13 @@ use super::action_notices::{
 use super::casework::{error_page, open_session};
 use super::form_values::{decode_version, from_wire_name};
 use super::{
-    LEDGER_TIMEOUT, UserExtension, closing_checks, decode_cursor, forbidden, ledger_unavailable,
-    letters, page_not_found, redirect, request, request_not_found,
+    LEDGER_TIMEOUT, UserExtension, closing_checks, forbidden, ledger_unavailable, letters,
+    page_not_found, redirect, redirect_after_action, request, request_not_found,
 };
 use crate::audit_events;
 use crate::state::Desk;
 use crate::ui_text;
-use crate::user::{Permissions, User};
+use crate::user::Permissions;
 
 /// The fields of all action forms. Each action uses only some of them.
 #[derive(Deserialize)]
@@ -41,9 +40,6 @@ pub(super) struct ActionForm {
     /// The version of the request that the page showed. See [`super::form_values::encode_version`].
     #[serde(rename = "seen")]
     version: String,
-    /// The position in the task list. See [`super::form_values::encode_task_position`].
-    #[serde(rename = "among")]
-    task_position: Option<String>,
     /// The reason code of a denial or an extension.
     reason: Option<String>,
     /// The legal provision under which a request is denied as exempt.
@@ -79,7 +75,7 @@ fn required_verb(action_name: &str, permissions: Permissions) -> Option<(&'stati
 }
 
 /// Handles `POST /requests/{id}/{action}`: checks the permission and the form, applies the action
-/// in the ledger, and redirects to the next task.
+/// in the ledger, and redirects to the request.
 pub(super) async fn apply_action(
     State(desk): State<Arc<Desk>>,
     Extension(user): UserExtension,
@@ -159,13 +155,7 @@ pub(super) async fn apply_action(
         RequestAction::Close { .. }
             if version.state == RequestState::Ready && form.confirmed.is_none() =>
         {
-            closing_checks::check_downloaded(
-                &desk,
-                id,
-                &form.version,
-                form.task_position.as_deref(),
-            )
-            .await
+            closing_checks::check_downloaded(&desk, id, &form.version).await
         }
         _ => Ok(()),
     };
@@ -198,7 +188,7 @@ pub(super) async fn apply_action(
             if matches!(action, RequestAction::Approve | RequestAction::Retry) {
                 desk.notifier.notify();
             }
-            redirect_to_next_task(&desk, &user, id, form.task_position.as_deref()).await
+            redirect_after_action(id)
         }
         Ok(ConditionalOutcome::Attempted(ActionOutcome::TooLate)) => wrong_state(id),
         Ok(ConditionalOutcome::Attempted(ActionOutcome::NotFound)) => request_not_found(),
@@ -308,34 +298,6 @@ async fn build_extension(
     }
 }
 
-/// Redirects to the next request with the same kind of task, or back to this request if there is
-/// none.
-async fn redirect_to_next_task(
-    desk: &Desk,
-    user: &User,
-    id: Uuid,
-    task_position: Option<&str>,
-) -> Response {
-    let position = task_position.and_then(|task_position| {
-        let (task, cursor) = task_position.split_once('.')?;
-        Some((from_wire_name::<TaskKind>(task)?, decode_cursor(cursor)?))
-    });
-    let Some((task, after)) = position.filter(|_| user.permissions.list) else {
-        return redirect(&format!("/requests/{id}?done={id}"));
-    };
-    // Try later tasks first, then wrap around to those that were skipped.
-    for after in [Some(after), None] {
-        let Ok(list) = desk.reader.list_tasks(&[task], after, 2).await else {
-            break;
-        };
-        // A lagging standby may still list the completed task.
-        if let Some(next) = list.value.entries.iter().find(|entry| entry.id != id) {
-            return redirect(&format!("/requests/{}?done={id}", next.id));
-        }
-    }
-    redirect(&format!("/requests/{id}?done={id}"))
-}
-
 /// Handles a GET of an action's URL, which happens when the user opens the URL of a form's result
 /// page.
 pub(super) async fn redirect_to_request(Path((id, _)): Path<(String, String)>) -> Response {
@@ -357,7 +319,6 @@ mod tests {
     fn denial_form(reason: &str, section: &str) -> ActionForm {
         ActionForm {
             version: String::new(),
-            task_position: None,
             reason: Some(reason.to_owned()),
             section: Some(section.to_owned()),
             outcome: None,

@@ -169,17 +169,23 @@ pub(super) async fn apply_bulk_action(
     if !form.is_confirmed() {
         return reject("Enter the number of requests to confirm this bulk action.");
     }
+    let mut appeals = 0;
     let ids: Vec<Uuid> = match form.total {
         Some(total) => match desk.reader.list_tasks(&[task], None, total).await {
             Ok(list) => {
-                let ids = list.value.entries.iter().map(|entry| entry.id);
+                // An appeal needs a decision of its own.
+                let entries = list.value.entries.iter();
+                appeals = entries.clone().filter(|entry| entry.is_appeal).count();
+                let ids = entries
+                    .filter(|entry| !entry.is_appeal)
+                    .map(|entry| entry.id);
                 ids.filter(|id| form.existed_at_page_load(*id)).collect()
             }
             Err(e) => return ledger_unavailable(&e),
         },
         None => form.selected,
     };
-    if ids.is_empty() {
+    if ids.is_empty() && appeals == 0 {
         return reject(match form.total {
             Some(_) => {
                 "No requests were changed: those now in the list were submitted after you loaded the list. Review them first."
@@ -196,10 +202,10 @@ pub(super) async fn apply_bulk_action(
                 totals.needs_other_approver += outcome.needs_other_approver;
                 totals.skipped += outcome.skipped;
             }
-            Err(e) => return result_page(bulk_action, totals, Some(&e), &back_url),
+            Err(e) => return result_page(bulk_action, totals, appeals, Some(&e), &back_url),
         }
     }
-    result_page(bulk_action, totals, None, &back_url)
+    result_page(bulk_action, totals, appeals, None, &back_url)
 }
 
 /// Applies the action to `ids` in the ledger (the database of requests), and notifies the workers
@@ -225,6 +231,7 @@ async fn apply_to_batch(
 fn result_page(
     bulk_action: BulkAction,
     totals: BulkOutcome,
+    appeals: usize,
     error: Option<&LedgerError>,
     back_url: &str,
 ) -> Response {
@@ -233,6 +240,11 @@ fn result_page(
         ui_text::request_count(totals.changed),
         bulk_action.past_tense
     ));
+    if appeals > 0 {
+        notice = notice.paragraph(format!(
+            "Appeals left out: {appeals}. Decide each on its own page."
+        ));
+    }
     if totals.needs_other_approver > 0 {
         notice = notice.paragraph(format!(
             "{} skipped: you cannot approve requests that you submitted, or appeals against your decisions. Another user must approve them.",

@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use super::notice::Notice;
 use super::subject_data::load_keyring;
-use super::{UserExtension, forbidden, lookup_limits, redirect, request_not_found};
+use super::{UserExtension, forbidden, lookup_limits, redirect_after_action, request_not_found};
 use crate::audit_events::{actor_id, display_name};
 use crate::dates::format_timestamp;
 use crate::state::Desk;
@@ -127,7 +127,7 @@ pub(super) async fn change_request<F: Future<Output = Result<(), CaseworkError>>
         Err(rejection) => return *rejection,
     };
     match change(session, id).await {
-        Ok(()) => redirect(&back_url),
+        Ok(()) => redirect_after_action(id),
         Err(error) => error_page(&error, &back_url),
     }
 }

@@ -21,7 +21,6 @@ use crate::state::Desk;
 struct DeliveryConfirmation<'a> {
     id: Uuid,
     version: &'a str,
-    task_position: Option<&'a str>,
 }
 
 async fn read_request(desk: &Desk, id: Uuid) -> Result<Option<RequestDetails>, Box<Response>> {
@@ -34,12 +33,11 @@ async fn read_request(desk: &Desk, id: Uuid) -> Result<Option<RequestDetails>, B
 }
 
 /// Returns a confirmation page as the error if the request's export is ready and was never
-/// downloaded. `version` and `task_position` are the hidden fields of the submitted form.
+/// downloaded. `version` is the hidden field of the submitted form.
 pub(super) async fn check_downloaded(
     desk: &Desk,
     id: Uuid,
     version: &str,
-    task_position: Option<&str>,
 ) -> Result<(), Box<Response>> {
     let details = read_request(desk, id)
         .await?
@@ -49,12 +47,7 @@ pub(super) async fn check_downloaded(
     {
         return Ok(());
     }
-    let page = DeliveryConfirmation {
-        id,
-        version,
-        task_position,
-    }
-    .render();
+    let page = DeliveryConfirmation { id, version }.render();
     let page = page.map_err(|e| render_failed(&e))?;
     Err(Box::new((StatusCode::CONFLICT, Html(page)).into_response()))
 }

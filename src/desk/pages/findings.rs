@@ -125,7 +125,7 @@ pub(super) async fn finish_with_omissions(
     })
     .await
     {
-        Ok(()) => redirect(&format!("/requests/{id}")),
+        Ok(()) => super::redirect_after_action(id),
         Err(e) => ledger_unavailable(&e),
     }
 }

@@ -1,14 +1,10 @@
 //! Encodes and decodes the values that the web console's forms carry: the version of a privacy
-//! request, its position in the list of manual tasks, and enum names.
+//! request, identifiers and enum names.
 
-use domicile_ledger::Cursor;
 use domicile_ledger::actions::RequestVersion;
-use domicile_ledger::desk::{RequestDetails, TaskKind};
 use domicile_requests::model::Identifiers;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use super::encode_cursor;
 
 /// Encodes a request's version as `STATE.LAST_ENTRY_ID` for a hidden form field. It lets an action
 /// be rejected if the request changed after the page was loaded.
@@ -22,15 +18,6 @@ pub(super) fn decode_version(text: &str) -> Option<RequestVersion> {
         state: from_wire_name(state)?,
         last_entry_id: entry.parse().ok().filter(|entry| *entry >= 0)?,
     })
-}
-
-/// Encodes a request's position in the task list, so that the next task can open after the action.
-pub(super) fn encode_task_position(task: TaskKind, details: &RequestDetails) -> String {
-    let cursor = Cursor {
-        at: details.view.deadline(),
-        id: details.view.id,
-    };
-    format!("{}.{}", to_wire_name(&task), encode_cursor(cursor))
 }
 
 /// Returns the trimmed, non-empty lines of all form fields with this name.

@@ -11,7 +11,6 @@ use axum::http::{HeaderMap, header};
 use axum::response::Response;
 use domicile_ledger::LedgerError;
 use domicile_ledger::actions::RequestVersion;
-use domicile_ledger::desk::TaskKind;
 use domicile_requests::actions::{Letter, SentLetter};
 use domicile_requests::model::Identifiers;
 use jiff::Timestamp;
@@ -58,9 +57,7 @@ struct LettersPage {
     letters: Vec<LetterView>,
     /// The encoded version of the request, by which a form from an outdated page is rejected.
     version: String,
-    /// The request's position in the list of pending final responses, so that the next one opens
-    /// after this one is marked as sent. `None` if no final response is pending.
-    task_position: Option<String>,
+    response_pending: bool,
     can_mark_sent: bool,
     can_show_contact: bool,
     contact: Option<Identifiers>,
@@ -171,8 +168,7 @@ async fn render(
         unsent_emails: email_status::describe_unsent(&details.view),
         language,
         version: form_values::encode_version(details.version()),
-        task_position: response_pending
-            .then(|| form_values::encode_task_position(TaskKind::Respond, &details)),
+        response_pending,
         can_mark_sent: user.permissions.update,
         can_show_contact: user.permissions.identify
             && (response_pending || !details.view.state.is_terminal()),

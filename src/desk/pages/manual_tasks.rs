@@ -155,6 +155,7 @@ pub(super) async fn complete(
         return page_not_found().await;
     }
     let mut back_url = format!("/tasks/{name}");
+    let mut page_of = None;
     let (mut ids, mut result) = (Vec::new(), None);
     for (field, value) in &fields {
         match (field.as_str(), value.parse::<Uuid>()) {
@@ -162,6 +163,7 @@ pub(super) async fn complete(
             ("selected", Ok(id)) => ids.push(id),
             ("request", Ok(id)) => {
                 ids.push(id);
+                page_of = Some(id);
                 back_url = format!("/requests/{id}");
             }
             _ => return bad_request(&back_url),
@@ -178,7 +180,9 @@ pub(super) async fn complete(
         Err(rejection) => return *rejection,
     };
     match session.complete_tasks(&ids, &name, result).await {
-        Ok(skipped) if skipped.is_empty() => redirect(&back_url),
+        Ok(skipped) if skipped.is_empty() => {
+            page_of.map_or_else(|| redirect(&back_url), super::redirect_after_action)
+        }
         Ok(skipped) => {
             let completed = ids.len().saturating_sub(skipped.len());
             let references: Vec<String> = skipped.into_iter().map(short_reference).collect();

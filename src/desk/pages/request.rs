@@ -14,7 +14,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use domicile_ledger::desk::{RequestDetails, TaskKind};
-use domicile_requests::actions::{AuditEvent, Letter};
+use domicile_requests::actions::Letter;
 use domicile_requests::model::{OptOutSource, RequestState};
 use domicile_requests::notices::NoticeState;
 use domicile_requests::operations::WaitingFor;
@@ -26,7 +26,7 @@ use uuid::Uuid;
 
 use super::casework::CaseworkForms;
 use super::exceptions::eligible_targets;
-use super::form_values::{encode_task_position, encode_version};
+use super::form_values::encode_version;
 use super::steps::StepRow;
 use super::subject_data::DataSubject;
 use super::{
@@ -72,12 +72,25 @@ enum SubjectDisplay {
     Revealed(DataSubject),
 }
 
-/// The action that the user completed just before the redirect to this page.
+/// The action that the user completed on this request just before the redirect to this page.
 struct PreviousAction {
-    id: Uuid,
-    short_reference: String,
-    action: String,
+    /// `None` while the standby that responds lacks it.
+    action: Option<String>,
     response_pending: bool,
+}
+
+impl PreviousAction {
+    fn new(details: &RequestDetails, user: &User) -> Self {
+        let actor = audit_events::actor_id(&user.name);
+        let mut events = details.history.iter();
+        Self {
+            action: events
+                .find(|event| event.by.as_ref() == Some(&actor))
+                .map(audit_events::describe_action),
+            response_pending: details.is_response_pending()
+                && !email_status::is_queued(&details.view),
+        }
+    }
 }
 
 #[derive(Template)]
@@ -128,7 +141,6 @@ struct RequestPage {
     has_no_match: bool,
     /// The encoded version of the request, by which a form from an outdated page is rejected.
     version: String,
-    task_position: Option<String>,
     history: Vec<ActivityRow>,
     invalid_section: Option<InvalidSection>,
 }
@@ -141,8 +153,8 @@ struct InvalidSection {
 
 #[derive(Deserialize)]
 pub(super) struct RequestParams {
-    /// The request on which the user has just completed an action.
-    done: Option<Uuid>,
+    /// Present if the user has just completed an action on this request.
+    done: Option<String>,
 }
 
 /// Handles `GET /requests/{id}`.
@@ -153,8 +165,8 @@ pub(super) async fn page(
     params: Result<Query<RequestParams>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
-    let completed_id = params.ok().and_then(|Query(params)| params.done);
-    render(&desk, &user, &id, completed_id, None, &headers).await
+    let has_acted = params.is_ok_and(|Query(params)| params.done.is_some());
+    render(&desk, &user, &id, has_acted, None, &headers).await
 }
 
 /// Serves the page with the data subject revealed. This is a POST, so that neither a link nor an
@@ -173,7 +185,7 @@ pub(super) async fn page_with_subject(
         Err(_) => return request_not_found(),
     };
     match subject {
-        Ok(subject) => render(&desk, &user, &id, None, Some(subject), &headers).await,
+        Ok(subject) => render(&desk, &user, &id, false, Some(subject), &headers).await,
         Err(rejection) => *rejection,
     }
 }
@@ -236,7 +248,7 @@ async fn render(
     desk: &Desk,
     user: &User,
     id: &str,
-    completed_id: Option<Uuid>,
+    has_acted: bool,
     subject: Option<DataSubject>,
     headers: &HeaderMap,
 ) -> Response {
@@ -245,10 +257,7 @@ async fn render(
         Ok(loaded) => loaded,
         Err(rejection) => return *rejection,
     };
-    let previous_action = match completed_id {
-        Some(completed_id) => load_previous_action(desk, completed_id, user).await,
-        None => None,
-    };
+    let previous_action = has_acted.then(|| PreviousAction::new(&details, user));
     let page = Page {
         title: &format!("Request {}", ui_text::short_reference(details.view.id)),
         tab: None,
@@ -266,20 +275,6 @@ async fn render(
         body.subject = SubjectDisplay::Revealed(subject);
     }
     page.respond(desk, headers, &body)
-}
-
-/// Returns the latest audit event of a request if `user` caused it.
-async fn load_previous_action(desk: &Desk, id: Uuid, user: &User) -> Option<PreviousAction> {
-    let details = desk.reader.get_request(id).await.ok()?.value?;
-    let is_own =
-        |event: &&AuditEvent| event.by.as_ref() == Some(&audit_events::actor_id(&user.name));
-    let event = details.history.first().filter(is_own)?;
-    Some(PreviousAction {
-        id,
-        short_reference: ui_text::short_reference(id),
-        action: audit_events::describe_action(event),
-        response_pending: details.is_response_pending() && !email_status::is_queued(&details.view),
-    })
 }
 
 /// Returns the task that the request is waiting for. Must agree with the ledger's task list.
@@ -346,7 +341,6 @@ fn build_page(
         actions.close.retain(|close| close.outcome != "done");
     }
     let version = encode_version(details.version());
-    let task_position = task.map(|task| encode_task_position(task, &details));
     let RequestDetails {
         view,
         history,
@@ -464,7 +458,6 @@ fn build_page(
         can_select_accounts,
         resolution,
         version,
-        task_position,
         invalid_section: None,
         history: history
             .iter()

@@ -17,7 +17,6 @@ use domicile_gateway::archive::ChunkSource;
 use domicile_gateway::archive::review::{self, Cursor, Item};
 use domicile_ledger::actions::ConditionalOutcome;
 use domicile_ledger::data_access::ExportAccess;
-use domicile_ledger::desk::TaskKind;
 use domicile_ledger::{ActionOutcome, ArchivePart, retry_while_unavailable};
 use domicile_requests::actions::RequestAction;
 use domicile_requests::export_omissions::is_withheld_marker;
@@ -26,7 +25,7 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use super::action_notices::{conflict, outcome_unknown};
-use super::form_values::{encode_task_position, encode_version, field_values};
+use super::form_values::{encode_version, field_values};
 use super::request::load_request;
 use super::subject_data::{OpenExport, data_unavailable, open_export};
 use super::{Freshness, LEDGER_TIMEOUT, Page, UserExtension, bad_request, forbidden};
@@ -59,7 +58,6 @@ struct Review {
     recipient: Option<String>,
     possible_secrets: Vec<String>,
     version: String,
-    task_position: String,
 }
 
 struct Row {
@@ -241,7 +239,6 @@ async fn build_review(
             view.steps.iter().flat_map(|step| step.possible_secrets()),
         ),
         version: encode_version(export.details.version()),
-        task_position: encode_task_position(TaskKind::DeliverExport, &export.details),
     };
     let Some((queue, cursor)) = place else {
         return Ok(review);

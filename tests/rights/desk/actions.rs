@@ -10,6 +10,7 @@ use domicile::requests::model::{
     Identifiers, PrivacyRequestKind, RequestState, SubjectMessage, Submission,
 };
 
+use super::appeals::assert_shows;
 use super::canary_submission;
 use super::fixture::{CANARY, DeskFixture, PageResponse, new_desk, read_only_user, team_lead};
 use crate::ledger::fixture::new_deletion;
@@ -31,7 +32,7 @@ pub(super) fn redirect_location(page: &PageResponse) -> &str {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn approval_opens_next_request_and_is_shown_to_other_users() {
+async fn approval_stays_on_the_request_and_is_shown_to_other_users() {
     with_timeout(async {
         let mut fixture = DeskFixture::new().await;
         fixture.set_user(team_lead("ada"));
@@ -54,17 +55,23 @@ async fn approval_opens_next_request_and_is_shown_to_other_users() {
         let page = fixture.get(&path).await;
         let approve = format!("{path}/approve");
         let response = fixture.submit_form(&page, &approve, "").await;
-        assert_eq!(
-            redirect_location(&response),
-            format!("/requests/{second}?done={first}")
-        );
+        assert_eq!(redirect_location(&response), format!("{path}?done"));
         assert_eq!(fixture.ledger.state(first).await, RequestState::Open);
         let after = fixture.get(redirect_location(&response)).await;
+        assert_shows(&after, "role=\"status\">You approved the request.");
+        // No control on that page accepts a second click.
+        let (_, main) = after.text.split_once("<main").unwrap();
+        let (main, _) = main.split_once("</main>").unwrap();
+        let (above, rest) = main.split_once(" disabled data-parts>").unwrap();
+        let (_, below) = rest.rsplit_once("</fieldset>").unwrap();
         assert!(
-            after.text.contains("you approved the request"),
-            "{}",
-            after.text
+            !above.contains("<form") && !below.contains("<form"),
+            "{main}"
         );
+        let other = fixture
+            .get(&format!("/requests/{second}?done={first}"))
+            .await;
+        assert!(!other.text.contains("You approved"), "{}", other.text);
         // Submitting the form again, as after a lost response, is not an error.
         assert_eq!(fixture.submit_form(&page, &approve, "").await.status, 303);
 
@@ -91,7 +98,6 @@ async fn approval_opens_next_request_and_is_shown_to_other_users() {
             !reloaded.text.contains(&approve),
             "it can't be approved twice"
         );
-        // After the last pending request, the redirect leads back to that request.
         let last = format!("/requests/{second}");
         let page = fixture.get(&last).await;
         let invalid = fixture
@@ -114,7 +120,7 @@ async fn approval_opens_next_request_and_is_shown_to_other_users() {
                 "reason=not-verifiable&section=",
             )
             .await;
-        assert_eq!(redirect_location(&refused), format!("{last}?done={second}"));
+        assert_eq!(redirect_location(&refused), format!("{last}?done"));
         let page = fixture.get(&last).await;
         assert!(
             page.text.contains("The request was denied."),

@@ -74,6 +74,11 @@ async fn appeal_is_decided_by_another_user_and_counted_separately() {
         assert_shows(&fixture.get("/").await, "Decide appeal");
         assert_shows(&fixture.get("/open").await, "Appeal: Correction");
         assert!(!fixture.get("/ended").await.text.contains("Appeal: "));
+        let list = fixture.get("/?what=approve").await;
+        let applied = fixture
+            .submit_form(&list, "/several", "deed=approve&all=1")
+            .await;
+        assert_shows(&applied, "Appeals left out: 1.");
         assert_shows(&fixture.get(&path).await, "/approve");
 
         fixture.set_user(team_lead("ada"));

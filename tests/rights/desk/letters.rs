@@ -31,7 +31,7 @@ async fn renders_letters_and_records_when_they_are_sent() {
         let letter = format!("{path}/letter");
         assert_eq!(
             redirect_location(&fixture.submit_form(&page, &letter, "").await),
-            format!("{path}?done={id}")
+            format!("{path}?done")
         );
         let request = fixture.get(&path).await;
         assert!(

@@ -54,7 +54,9 @@ async fn casework_is_accessible_and_leaves_no_personal_data_in_browser() {
             "Manual task in vendor",
         )
         .await;
+        fixture.navigate(&format!("/requests/{correction}")).await;
         submit("note-form", CANARY, "and notes (1)").await;
+        fixture.navigate(&format!("/requests/{correction}")).await;
         submit("person", "", CANARY).await;
         fixture.check_page("casework", "Corrected values").await;
         fixture.navigate(&format!("/requests/{access}")).await;

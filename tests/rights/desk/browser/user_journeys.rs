@@ -103,7 +103,7 @@ impl UserJourneys {
         self.fixture.ledger.state(id).await
     }
 
-    /// Views the data subject and approves the request. The desk then opens the next one.
+    /// Views the data subject and approves the request. The desk stays on it.
     async fn approve_request(&self) {
         let (browser, id) = (&self.fixture.browser, self.fixture.requests.unverified);
         self.fixture.navigate("/").await;
@@ -113,12 +113,13 @@ impl UserJourneys {
         wait_for_text(browser, CANARY).await;
         self.check_page("approve").await;
         activate(browser, "Approve").await;
-        wait_for_text(browser, "you approved the request").await;
-        self.check_page("next").await;
+        wait_for_text(browser, "You approved the request").await;
+        self.check_page("approved").await;
         assert_eq!(self.state(id).await, RequestState::Open);
-        let next = self.fixture.current_path().await;
-        assert!(!next.starts_with(&format!("/requests/{id}")), "{next}");
-        assert!(browser.text().await.contains("Awaiting verification"));
+        let path = self.fixture.current_path().await;
+        assert!(path.starts_with(&format!("/requests/{id}")), "{path}");
+        let enabled = "return document.querySelectorAll('main button:enabled').length";
+        assert_eq!(browser.execute_script(enabled).await, 0);
     }
 
     /// Reads why a request is blocked and the message for the administrator, then retries the
@@ -139,7 +140,7 @@ impl UserJourneys {
         self.check_page("stuck").await;
         self.fixture.navigate(&format!("/requests/{id}")).await;
         activate(browser, "Retry now").await;
-        wait_for_text(browser, "you retried the request").await;
+        wait_for_text(browser, "You retried the request").await;
     }
 
     /// Downloads an export and marks it as delivered.
@@ -156,7 +157,7 @@ impl UserJourneys {
         .await;
         self.check_page("copy").await;
         activate(browser, "Mark export as delivered").await;
-        wait_for_text(browser, "you closed the request").await;
+        wait_for_text(browser, "You closed the request").await;
         assert_eq!(self.state(id).await, RequestState::Closed);
     }
 
@@ -169,7 +170,7 @@ impl UserJourneys {
         wait_for_text(browser, "4 Main Street").await;
         self.check_page("correction").await;
         activate(browser, "Mark correction as completed").await;
-        wait_for_text(browser, "you closed the request").await;
+        wait_for_text(browser, "You closed the request").await;
         assert_eq!(self.state(id).await, RequestState::Closed);
         self.fixture.navigate(&format!("/requests/{id}")).await;
         activate(browser, "Letters to the data subject").await;
@@ -330,7 +331,7 @@ async fn approval_during_failover_succeeds_after_promotion() {
             standby.execute("SELECT pg_promote()", &[]).await.unwrap();
         };
         let (_, ()) = tokio::join!(browser.press_keys(&[ENTER]), failover);
-        wait_for_text(&browser, "you approved the request").await;
+        wait_for_text(&browser, "You approved the request").await;
         browser.save_screenshot("journey-failover").await;
     })
     .await;
