@@ -37,6 +37,7 @@ pub fn all() -> Result<Vec<CustomResourceDefinition>, serde_json::Error> {
         {
             let spec = &mut version["schema"]["openAPIV3Schema"]["properties"]["spec"];
             drop_defaults_in_lists(spec, false);
+            keep_nulls_in_rules(spec);
             add_utf8_rules(spec);
             replace_quantity_rules_in_pools(spec);
         }
@@ -60,6 +61,21 @@ fn strip_nullable(value: &mut Value) {
         }
         Value::Array(items) => items.iter_mut().for_each(strip_nullable),
         _ => {}
+    }
+}
+
+/// The API server drops a null field unless it is nullable. That would turn an erasure rule with a
+/// bare `clearColumns:` into a deletion, before the operator could reject it.
+fn keep_nulls_in_rules(spec: &mut Value) {
+    for system in ["postgresql", "mysql"] {
+        for field in crate::rights_targets::empty_fields::LIMITING_FIELDS {
+            let pointer = format!(
+                "/properties/targets/items/properties/{system}/properties/erase/items/properties/{field}"
+            );
+            if let Some(schema) = spec.pointer_mut(&pointer) {
+                schema["nullable"] = json!(true);
+            }
+        }
     }
 }
 

@@ -31,6 +31,7 @@ mod buckets;
 mod credentials;
 mod data_map;
 mod documents;
+pub mod empty_fields;
 mod manual;
 mod opt_outs;
 mod requirements;

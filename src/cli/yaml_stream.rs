@@ -14,6 +14,11 @@ pub(super) fn parse_manifests(text: &str) -> anyhow::Result<Vec<serde_json::Valu
         },
     };
     // The lines around a syntax error may belong to a Secret.
-    serde_yaml::from_multiple_with_options(&text, options)
-        .map_err(|error| anyhow::anyhow!("invalid YAML: {}", error.without_snippet()))
+    serde_yaml::from_multiple_with_options(&text, options).map_err(|error| {
+        let error = error.without_snippet();
+        anyhow::anyhow!(
+            "invalid YAML: {}",
+            error.render_with_formatter(&serde_yaml::UserMessageFormatter)
+        )
+    })
 }

@@ -7,7 +7,9 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ContentScan, DataMapEntry, OptOutRule, RetainRule, RulesSource, SecretSource};
+use super::{
+    ContentScan, DataMapEntry, OptOutRule, RetainRule, RulesSource, SecretSource, empty_fields,
+};
 use crate::authentication::AwsIam;
 use crate::region::NameRef;
 use crate::schema::{clear_with_schema, follow_schema, only_schema, where_schema};
@@ -239,7 +241,11 @@ pub struct PostgreSqlTarget {
 
     /// Rules that select a data subject's rows. List every table that holds personal data, including tables that are linked by foreign
     /// keys. Required unless `rulesFrom` is set.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "empty_fields::deserialize_rules",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     #[schemars(length(min = 1, max = 64))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub erase: Vec<TableErasure>,
@@ -293,7 +299,11 @@ pub struct MySqlTarget {
 
     /// Rules that select a data subject's rows. List every table that holds personal data, including tables that are linked by foreign
     /// keys. Required unless `rulesFrom` is set.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "empty_fields::deserialize_rules",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     #[schemars(length(min = 1, max = 64))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub erase: Vec<TableErasure>,

@@ -103,7 +103,10 @@ pub fn resolve(
             .filter(|_| in_force.is_some_and(|file| file.sha256 == source.sha256));
         let loaded = match (find_content(&source, contents.get(&name)), unchanged) {
             (Err(error), _) => Err((reasons::RULES_FILE_MISSING, error)),
-            (Ok(_), Some(unchanged)) => Ok(unchanged.clone()),
+            // The deployed rules do not show an empty field that an earlier release accepted.
+            (Ok(content), Some(unchanged)) => rules_file::parse(content)
+                .map(|_| unchanged.clone())
+                .map_err(|error| (reasons::RULES_FILE_INVALID, error)),
             (Ok(content), None) => rules_file::load(content, target, Some(&spec))
                 .map_err(|error| (reasons::RULES_FILE_INVALID, error)),
         };

@@ -8,19 +8,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, bail, ensure};
 use jiff::Timestamp;
+use kube::ResourceExt as _;
+use serde_json::{Value, json};
 
 use self::sql_rules::SqlRules;
 use crate::common::effective_policy::Problem;
 use crate::common::schema_validation::Violation;
-use domicile_api::RightsWorkflowSpec;
 use domicile_api::conditions::reasons;
 use domicile_api::rights_mail::{MailSpec, SENDGRID_HEADER};
+use domicile_api::rights_targets::empty_fields::{EMPTY_FIELD_MESSAGE, find_empty_field};
 use domicile_api::rights_targets::{
     Comparison, ContentScan, DataMapEntry, OptOutRule, Resolution, RetainRule, SubjectData,
     TableErasure, Target,
 };
 use domicile_api::schema_pattern::{SchemaPattern, is_system_schema};
 use domicile_api::table_name::split_or;
+use domicile_api::{RightsWorkflow, RightsWorkflowSpec};
 use domicile_rules::schedule::next_due;
 
 const MAX_PROBLEMS_PER_TARGET: usize = 8;
@@ -76,6 +79,41 @@ pub fn check_rules(spec: &RightsWorkflowSpec) -> Vec<Problem> {
         .collect()
 }
 
+/// Returns the rules that lost an empty field on their way to the operator. `kubectl apply` and
+/// earlier CRDs drop null fields, which then remain only in kubectl's copy of the manifest.
+pub(super) fn check_last_applied(workflow: &RightsWorkflow) -> Vec<Problem> {
+    let manifest = workflow
+        .annotations()
+        .get("kubectl.kubernetes.io/last-applied-configuration");
+    let manifest: Value = manifest
+        .and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or_default();
+    let mut problems = Vec::new();
+    for applied in manifest["spec"]["targets"].as_array().into_iter().flatten() {
+        let mut targets = workflow.spec.targets.iter();
+        let target = targets.find(|t| applied["name"] == t.name && t.rules_source().is_none());
+        let Some((target, sql)) = target.and_then(|t| Some((t, SqlRules::from_target(t)?))) else {
+            continue;
+        };
+        let applied_rules = ["postgresql", "mysql"]
+            .iter()
+            .find_map(|system| applied[system]["erase"].as_array());
+        for (applied, rule) in applied_rules.into_iter().flatten().zip(sql.erase) {
+            // The copy is outdated if another tool has changed the rule since.
+            let is_lost =
+                |field: &str| applied["table"] == rule.table && json!(rule).get(field).is_none();
+            if !rule.has_empty_field() && find_empty_field(applied).is_some_and(is_lost) {
+                let message = format!(
+                    "target {}, erase rule for table {}: {EMPTY_FIELD_MESSAGE}. Then run kubectl apply again",
+                    target.name, rule.table
+                );
+                problems.push(Problem::new(reasons::INVALID, message));
+            }
+        }
+    }
+    problems
+}
+
 /// Returns the first problem of each rule and data map entry of one target.
 pub(super) fn check_sql_rules(spec: &RightsWorkflowSpec, target: &Target) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -108,6 +146,7 @@ pub(super) fn check_sql_rules(spec: &RightsWorkflowSpec, target: &Target) -> Vec
             Some(to) => Err(anyhow::anyhow!(
                 "it refers to table {to}, which has no rule in this target. Add a rule for {to} under erase, or correct follow or referencedBy"
             )),
+            None if rule.has_empty_field() => Err(anyhow::anyhow!(EMPTY_FIELD_MESSAGE)),
             None if rule.parent_key.is_some() && rule.joined_tables().count() != 1 => {
                 Err(anyhow::anyhow!(
                     "parentKey applies to exactly one column in follow or referencedBy: remove it, or split the rule"

@@ -5,12 +5,14 @@ use std::sync::LazyLock;
 
 use anyhow::{anyhow, ensure};
 use serde_json::{Value, json};
+use serde_yaml::UserMessageFormatter;
 use sha2::{Digest as _, Sha256};
 
 use super::rule_checks::check_sql_rules;
 use crate::common::schema_validation::{Violation, validate};
 use crate::common::yaml_positions::DocumentPositions;
 use domicile_api::RightsWorkflowSpec;
+use domicile_api::rights_targets::empty_fields::{EMPTY_FIELD_MESSAGE, find_empty_field};
 use domicile_api::rights_targets::{RulesFile, Target};
 
 const MAX_LISTED_ERRORS: usize = 5;
@@ -42,13 +44,8 @@ pub fn digest(content: impl AsRef<[u8]>) -> String {
     hex::encode(Sha256::digest(content))
 }
 
-/// Returns `target` with the rules in `content`. With `spec`, it also checks them against the rest of the
-/// workflow.
-pub fn load(
-    content: &[u8],
-    target: &Target,
-    spec: Option<&RightsWorkflowSpec>,
-) -> anyhow::Result<Target> {
+/// Parses the YAML of a file, and returns it with its text.
+pub(super) fn parse(content: &[u8]) -> anyhow::Result<(&str, Value)> {
     let line_at = |offset| {
         1 + content
             .iter()
@@ -68,16 +65,45 @@ pub fn load(
         )
     })?;
     let text = text.trim_start_matches('\u{feff}');
-    let mut value: Value = serde_yaml::from_str(text).map_err(|error| {
+    let value: Value = serde_yaml::from_str(text).map_err(|error| {
+        let error = error.without_snippet();
+        let remedy = match error {
+            serde_yaml::Error::DuplicateMappingKey { .. } => {
+                "Merge the two lists or values under one key"
+            }
+            serde_yaml::Error::MultipleDocuments { .. } => {
+                "Merge the documents into one, and remove the --- between them"
+            }
+            _ => "Correct the syntax",
+        };
         anyhow!(
-            "invalid YAML: {}. Correct the syntax",
-            error.without_snippet()
+            "invalid YAML: {}. {remedy}",
+            error.render_with_formatter(&UserMessageFormatter)
         )
     })?;
     ensure!(
         value.is_object(),
         "line 1: the file has no rules: it must contain the field erase, and may contain optOut, retain and dataMap"
     );
+    let rules = value["erase"].as_array().into_iter().flatten().enumerate();
+    let empty_fields = rules.filter_map(|(index, rule)| {
+        Some(Violation {
+            path: format!("erase[{index}].{}", find_empty_field(rule)?),
+            message: EMPTY_FIELD_MESSAGE.to_owned(),
+        })
+    });
+    reject(text, &empty_fields.collect::<Vec<_>>())?;
+    Ok((text, value))
+}
+
+/// Returns `target` with the rules in `content`. With `spec`, it also checks them against the rest of the
+/// workflow.
+pub fn load(
+    content: &[u8],
+    target: &Target,
+    spec: Option<&RightsWorkflowSpec>,
+) -> anyhow::Result<Target> {
+    let (text, mut value) = parse(content)?;
     let excess = RulesFile::LISTS
         .iter()
         .filter(|(list, limit)| value[list].get(limit).is_some());

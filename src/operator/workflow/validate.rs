@@ -206,6 +206,7 @@ fn resolve_config(
     let mut problems = observed.locality().problems(&observed.clusters.local);
     problems.extend(observed.rules_files.unusable.clone());
     problems.extend(check_rules(spec));
+    problems.extend(super::rule_checks::check_last_applied(workflow));
     let ledger = &spec.ledger_ref.name;
     let entry = |access: &mut BTreeMap<String, RightsAccess>, store: &str| {
         let initial = RightsAccess {

@@ -275,6 +275,18 @@ const UNDISCRIMINATED_UNIONS: [(&str, &str); 2] = [
     ),
 ];
 
+/// Fields whose null must reach the operator, each with the reason.
+const ALLOWED_NULLS: [(&str, &str); 2] = [
+    (
+        ".erase[].clearColumns",
+        "without the field, the rule deletes its rows",
+    ),
+    (
+        ".erase[].only",
+        "without the field, the rule selects more rows",
+    ),
+];
+
 fn is_exempt(exemptions: &[(&str, &str)], node: &SchemaNode<'_>) -> bool {
     exemptions.iter().any(|(path, _)| node.matches_path(path))
 }
@@ -389,6 +401,7 @@ fn conventions() -> Vec<(&'static str, ConventionCheck, Value)> {
                 let kind = node.schema["type"].as_str().unwrap_or_default();
                 if let Some(forbidden) = forbidden_keywords
                     .iter()
+                    .filter(|keyword| **keyword != "nullable" || !is_exempt(&ALLOWED_NULLS, node))
                     .find(|keyword| node.has_keyword(keyword))
                 {
                     Some(format!("{forbidden} is not allowed"))
@@ -667,6 +680,7 @@ fn schemas_follow_api_conventions() {
         .iter()
         .chain(&EXTERNAL_ENUMS)
         .chain(&ALLOWED_PHASES)
+        .chain(&ALLOWED_NULLS)
         .chain(&UNDISCRIMINATED_UNIONS)
     {
         assert!(

@@ -75,7 +75,20 @@ fn invalid_file_names_its_line_and_leaves_the_last_rules_in_force() {
         ),
         (b"- {table: a]", "line 4"),
         (b"erase: []", "line 4"),
-        (b"---\nretain: []", "invalid YAML"),
+        (b"erase: []", "Merge the two lists"),
+        (b"---\nretain: []", "Merge the documents"),
+        (
+            b"- {table: a, where: {id: id}, clearColumns: []}",
+            "line 4 (erase[1].clearColumns): clearColumns or only is empty",
+        ),
+        (
+            b"- table: a\n  where: {id: id}\n  clearColumns:\n",
+            "line 6 (erase[1].clearColumns): clearColumns or only is empty",
+        ),
+        (
+            b"- table: a\n  where: {id: id}\n  only:\n",
+            "line 6 (erase[1].only): clearColumns or only is empty",
+        ),
         (
             b"# caf\xe9",
             "line 4: invalid character: save the file as UTF-8",
@@ -98,6 +111,52 @@ fn invalid_file_names_its_line_and_leaves_the_last_rules_in_force() {
                 .len(),
             1
         );
+    }
+}
+
+#[test]
+fn inline_rule_with_an_empty_field_loads_and_is_rejected() {
+    for (field, value) in [
+        ("clearColumns", json!([])),
+        ("clearColumns", json!(null)),
+        ("only", json!(null)),
+    ] {
+        // Either the API server keeps the field, or it remains only in kubectl's annotation.
+        for is_stored in [true, false] {
+            let mut cluster = settled_cluster();
+            cluster.update_workflow(|workflow| {
+                let mut spec = json!(workflow.spec);
+                let rules = &mut spec["targets"][0]["postgresql"]["erase"];
+                *rules = json!([{"table": "kept", "where": {"id": "id"}}]);
+                let pruned = spec.clone();
+                spec["targets"][0]["postgresql"]["erase"][0][field] = value.clone();
+                let annotations = workflow.metadata.annotations.get_or_insert_default();
+                annotations.insert(
+                    "kubectl.kubernetes.io/last-applied-configuration".to_owned(),
+                    json!({"spec": spec}).to_string(),
+                );
+                workflow.spec =
+                    serde_json::from_value(if is_stored { spec } else { pruned }).unwrap();
+            });
+            cluster.settle();
+            let (_, reason, message) = cluster.condition(READY);
+            assert_eq!(reason, reasons::INVALID, "{field}: {message}");
+            assert_eq!(
+                message
+                    .matches("table kept: clearColumns or only is empty")
+                    .count(),
+                1,
+                "{message}"
+            );
+            assert!(!granted_tables(&cluster).contains(&"kept"));
+            assert!(
+                !cluster
+                    .observed
+                    .running_config_text()
+                    .unwrap()
+                    .contains("\"kept\"")
+            );
+        }
     }
 }
 
