@@ -11,8 +11,8 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 use crate::bisection::{BatchItem, ConnectorError};
 use crate::connector::Subject;
 
-const TARGET_CHANGED: &str =
-    "the erasure was rolled back, because the database has changed since its last coverage scan";
+const TARGET_CHANGED: &str = "the erasure was rolled back, because no coverage scan has seen the database in its current state: \
+    correct any error in the workflow's TargetsReady condition, or pause the schema changes for a minute";
 
 /// What the worker knows beyond the data subjects to erase.
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,8 +21,6 @@ pub struct ErasureGuards<'a> {
     pub held: &'a [Identifiers],
     /// The state of the target whose findings the ledger has.
     pub scanned: Option<&'a TargetVersion>,
-    /// Whether only the system must be that of `scanned`.
-    pub ignores_schema: bool,
     /// `spec.resolve`, if the accounts are in this target.
     pub resolution: Option<&'a Resolution>,
     /// Whether to return [row keys](crate::row_keys), which the caller must take out of the evidence.
@@ -50,11 +48,7 @@ impl<'a> ErasureGuards<'a> {
 
     /// Fails unless the coverage scan has seen the `current` state.
     pub fn check_version(&self, current: &TargetVersion) -> Result<(), ConnectorError> {
-        let is_current = |scanned: &TargetVersion| {
-            scanned.system == current.system
-                && (self.ignores_schema || scanned.schema == current.schema)
-        };
-        match self.scanned.is_none_or(is_current) {
+        match self.scanned.is_none_or(|scanned| scanned == current) {
             true => Ok(()),
             false => Err(ConnectorError::for_batch(TargetError::new(
                 FailureReason::Protocol,

@@ -95,22 +95,8 @@ impl TargetChecker {
             findings.push(Finding::new(Severity::Blocking, detail));
         }
         if let Some(rules) = context.target.system.sql_rules() {
-            match self.read_schema(connector, version).await {
-                Ok(schema) => self.tables = check_schema(schema, context, &rules, &mut findings),
-                Err(error)
-                    if rules.data_map.is_none() && error.reason == FailureReason::Timeout =>
-                {
-                    let detail = format!(
-                        "the coverage scan skipped the tables without a rule: {}",
-                        error.detail
-                    );
-                    findings.push(Finding {
-                        suspected: true,
-                        ..Finding::new(Severity::Advice, detail)
-                    });
-                }
-                Err(error) => return Err(error),
-            }
+            let schema = self.read_schema(connector, version).await?;
+            self.tables = check_schema(schema, context, &rules, &mut findings);
         }
         findings.sort_by_key(|finding| finding.severity);
         Ok(findings)

@@ -382,10 +382,8 @@ impl ErasureExecutor {
             .holds
             .refresh(ledger, &workflow, name, holds_digest);
         let refreshed = Box::pin(refresh).await;
-        let ignores_schema = self.target_state.gate.ignores_schema();
         let guards = ErasureGuards {
             scanned: Some(&self.target_state.gate.scanned),
-            ignores_schema,
             resolution: workflow.resolve.as_ref().filter(|r| r.target == *name),
             ..ErasureGuards::default()
         };
@@ -421,9 +419,6 @@ impl ErasureExecutor {
             keys
         }));
         let is_rolled_back = connector.has_target_changed();
-        if ignores_schema && !is_rolled_back {
-            warn!("a batch ran without a coverage scan of the current schema");
-        }
         self.target_state.gate.record_batch(is_rolled_back);
         (outcome, row_keys)
     }

@@ -133,10 +133,9 @@ async fn assert_trigger_deletes_no_retained_rows(build: Build<'_>, cause: &str) 
 
 async fn assert_migration_outdates_scan(build: Build<'_>, name: &str, migration: impl Future) {
     let connector = build(json!([by_id("message", "sender")]), json!([]));
-    let attempt = async |customer, scanned: &TargetVersion, ignores_schema| {
+    let attempt = async |customer, scanned: &TargetVersion| {
         let guards = ErasureGuards {
             scanned: Some(scanned),
-            ignores_schema,
             ..ErasureGuards::default()
         };
         let result = erase(&*connector, &customers([customer]), guards)
@@ -145,14 +144,15 @@ async fn assert_migration_outdates_scan(build: Build<'_>, name: &str, migration:
         result.map(drop).map_err(|error| is_target_change(&error))
     };
     let scanned = connector.read_version().await.unwrap().unwrap();
-    assert_eq!(attempt("9", &scanned, false).await, Ok(()), "{name}");
+    assert_eq!(attempt("9", &scanned).await, Ok(()), "{name}");
     migration.await;
-    assert_eq!(attempt("1", &scanned, false).await, Err(true), "{name}");
-    assert_eq!(attempt("9", &scanned, true).await, Ok(()), "{name}");
-    assert_eq!(
-        attempt("1", &TargetVersion::default(), true).await,
-        Err(true)
-    );
+    assert_eq!(attempt("1", &scanned).await, Err(true), "{name}");
+    // A worker knows only the system while no scan has succeeded.
+    let unscanned = TargetVersion {
+        schema: String::new(),
+        ..scanned
+    };
+    assert_eq!(attempt("1", &unscanned).await, Err(true), "{name}");
 }
 
 /// Runs `dialect_migrations` after [`MIGRATIONS`].
