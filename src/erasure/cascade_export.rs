@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::joins::{Exclusions, Join, RuleJoins};
-use crate::rule_graph::{ForeignKey, ReadAccess, RuleGraph, reachable};
+use crate::rule_graph::{ForeignKey, OnDelete, ReadAccess, RuleGraph, reachable};
 use crate::table_name_matching::is_owner_column;
 use domicile_requests::evidence::{Evidence, Fact};
 
@@ -23,8 +23,7 @@ use domicile_requests::evidence::{Evidence, Fact};
 /// keys must be NULL.
 const MAX_OPTIONAL_KEYS: usize = 3;
 
-/// A generated rule that is used only for exports. These rules are indexed after the workflow's
-/// rules.
+/// A generated rule that is used only to read. These rules are indexed after the workflow's rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CascadeRule {
     /// The table's ID in the catalog.
@@ -56,18 +55,27 @@ impl CascadeExport {
 
 /// A rule before the indexes of all rules are known: the keys that must lead to the data subject,
 /// and those that must be NULL.
-struct DraftRule<'a> {
+pub(crate) struct DraftRule<'a> {
     followed: Vec<ForeignKey<'a>>,
     null_keys: Vec<ForeignKey<'a>>,
 }
 
+impl<'a> DraftRule<'a> {
+    pub(crate) fn following(key: ForeignKey<'a>) -> Self {
+        Self {
+            followed: vec![key],
+            null_keys: Vec::new(),
+        }
+    }
+}
+
 /// For each table, the tables whose rows are needed to find its rows.
 #[derive(Default)]
-struct TableDependencies(BTreeMap<u32, BTreeSet<u32>>);
+pub(crate) struct TableDependencies(BTreeMap<u32, BTreeSet<u32>>);
 
 impl TableDependencies {
     /// Adds the join along a foreign key and returns `true`, unless the join would create a cycle.
-    fn try_add(&mut self, key: &ForeignKey<'_>) -> bool {
+    pub(crate) fn try_add(&mut self, key: &ForeignKey<'_>) -> bool {
         let parents = |table| self.0.get(&table).into_iter().flatten().copied();
         let acyclic = !reachable(key.parent, parents).contains(&key.child);
         if acyclic {
@@ -122,10 +130,7 @@ pub fn plan_cascade_export(graph: &RuleGraph<'_>) -> CascadeExport {
                 .partial
                 .insert(graph.table_name(key.child).to_owned());
         }
-        let mut variants = vec![DraftRule {
-            followed: vec![key],
-            null_keys: Vec::new(),
-        }];
+        let mut variants = vec![DraftRule::following(key)];
         for (count, other) in others.into_iter().enumerate() {
             let optional = count < MAX_OPTIONAL_KEYS
                 && exported.contains(&other.parent)
@@ -165,7 +170,7 @@ fn other_owner_keys<'a>(graph: &RuleGraph<'a>, key: &ForeignKey<'a>) -> Vec<Fore
 
 /// Returns whether a foreign key refers to the data subjects' table and is named like an owner
 /// column, such as `comments.user_id`.
-fn is_owner_key(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
+pub(crate) fn is_owner_key(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
     // Posts that a rule finds by their author's e-mail address, and that refer to `users`, are not
     // the data subjects.
     let mut parent_keys = graph.outgoing(key.parent).iter();
@@ -179,9 +184,17 @@ fn is_owner_key(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
 
 /// Numbers the drafts, each given with its table's ID, after the configured rules, and turns their
 /// foreign keys into joins.
-fn finalize_rules(graph: &RuleGraph<'_>, drafts: &[(u32, DraftRule<'_>)]) -> Vec<CascadeRule> {
+pub(crate) fn finalize_rules(
+    graph: &RuleGraph<'_>,
+    drafts: &[(u32, DraftRule<'_>)],
+) -> Vec<CascadeRule> {
     let mut indexes: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
-    for (offset, (table, _)) in drafts.iter().enumerate() {
+    // A row that the database only unlinks keeps its children.
+    let deleted = drafts.iter().enumerate().filter(|(_, (_, draft))| {
+        let key = draft.followed.first();
+        key.is_some_and(|key| key.constraint.on_delete == OnDelete::Cascade)
+    });
+    for (offset, (table, _)) in deleted {
         indexes
             .entry(*table)
             .or_default()

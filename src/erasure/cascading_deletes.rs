@@ -1,127 +1,130 @@
-//! Warns when erasing one data subject from a SQL database also deletes rows of other people, such
+//! Reports when erasing one data subject from a SQL database also deletes rows of other people, such
 //! as replies to the subject's messages or the members of the subject's team.
 //!
-//! The warnings are derived from foreign keys and from the erasure rules (the configured entries
-//! that select a data subject's rows in a table), before any erasure runs. They are only advice,
-//! because the application may intend this behavior. Performs no I/O.
+//! A cascade into such rows is an omission, because nobody has decided about it. A rule that deletes them
+//! is a decision, and gets only advice. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::rule_graph::{can_find_by, matches_column};
+use crate::cascade_export::is_owner_key;
+use crate::coverage::format_key_map;
+use crate::rule_graph::{ForeignKey, RuleGraph, can_find_by, columns_to_clear, matches_column};
 use domicile_api::rights_targets::TableErasure;
+use domicile_requests::model::{Finding, Severity};
 
-/// A foreign key, with the names of both tables.
-#[derive(Clone, Debug)]
-pub struct ForeignKeyEdge<'a> {
-    /// The ID of the referencing table.
-    pub child: u32,
-    pub child_name: &'a str,
-    /// The referencing columns.
-    pub columns: &'a [String],
-    /// The ID of the referenced table.
-    pub parent: u32,
-    pub parent_name: &'a str,
-    /// Whether the database deletes the child's rows with the parent's, and no rule covers the key.
-    pub cascades: bool,
+/// Returns an omission for each foreign key along which the database deletes rows that may be another data
+/// subject's too. `erased` are the tables that hold a data subject's own rows.
+#[must_use]
+pub fn shared_cascades(graph: &RuleGraph<'_>, erased: &BTreeSet<u32>) -> Vec<Finding> {
+    let omissions = graph.cascades().into_iter().filter_map(|key| {
+        let doubt = describe_other_subject(graph, &key, erased)?;
+        let child = graph.table_name(key.child);
+        let parent = graph.table_name(key.parent);
+        let columns = key.columns.join(", ");
+        let detail = format!(
+            "deleting a row of {parent} cascades to the rows of {child} that refer to it by {columns}, {doubt}. To delete them, declare \
+             {{table: {child}, columns: [{columns}], subjectData: None}} in dataMap. To keep them, add a rule for {child} with follow: {} \
+             and clearColumns: [{}]",
+            format_key_map(&key, parent),
+            columns_to_clear(key.columns, key.referenced)
+        );
+        let name = format!("{child}.{}", key.columns.join(","));
+        Some(Finding {
+            blocks_erasure: true,
+            ..Finding::new(Severity::Omission, detail).with_object(name)
+        })
+    });
+    omissions.collect()
 }
 
-/// Finds the foreign keys along which an erasure deletes rows of other data subjects.
-pub struct CascadeCheck<'a, R> {
-    /// The foreign keys of the tables that have rules, and of the tables that depend on them.
-    pub keys: &'a [ForeignKeyEdge<'a>],
-    /// A function that returns the erasure rules of the table with the given ID.
-    pub rules: R,
+/// Describes how the rows that `key` leads to can involve another data subject, if they can.
+fn describe_other_subject(
+    graph: &RuleGraph<'_>,
+    key: &ForeignKey<'_>,
+    erased: &BTreeSet<u32>,
+) -> Option<String> {
+    if graph.identifies_subjects(key.child)
+        && (key.child == key.parent || !is_owner_key(graph, key))
+    {
+        return Some("which may belong to other data subjects".to_owned());
+    }
+    let other = graph.outgoing(key.child).iter().find(|other| {
+        other.parent != key.child
+            && erased.contains(&other.parent)
+            && !graph.is_shared_parent(other.parent)
+            && !other.columns.iter().all(|c| key.columns.contains(c))
+            && !graph.is_detail_of_owner(key, other)
+    })?;
+    Some(format!(
+        "even if {} in those rows leads to another data subject",
+        other.columns.join(", ")
+    ))
 }
 
-impl<'a, R, I> CascadeCheck<'a, R>
-where
-    R: Fn(u32) -> I,
-    I: Iterator<Item = &'a TableErasure>,
-{
-    /// Returns the warnings, at most one for each referencing table.
-    #[must_use]
-    pub fn warnings(&self) -> Vec<String> {
-        let subject_tables: BTreeSet<u32> = self.keys.iter().map(|key| key.parent).collect();
-        let subject_tables: BTreeSet<u32> = subject_tables
-            .into_iter()
-            .filter(|t| self.is_subject_table(*t))
-            .collect();
-        let mut reported = BTreeSet::new();
-        let mut warnings = Vec::new();
-        // A cascade within one table reaches other data subjects' replies. Coverage reports
-        // cascades among the data subjects themselves.
-        let is_relevant = |key: &&ForeignKeyEdge<'_>| {
-            key.child != key.parent || (key.cascades && !subject_tables.contains(&key.child))
+/// Returns a warning for each table in which a `follow` rule deletes rows that also refer to another data
+/// subject.
+#[must_use]
+pub fn follow_warnings(graph: &RuleGraph<'_>) -> Vec<String> {
+    let mut warnings = BTreeMap::new();
+    for key in graph.foreign_keys().filter(|key| key.child != key.parent) {
+        let rules = || graph.rules_of(key.child).map(|(_, rule)| rule);
+        if !rules().any(|rule| deletes_by_key(rule, key)) {
+            continue;
+        }
+        let owner_columns = match is_subject_table(graph, key.parent) {
+            true => key.columns.iter().collect(),
+            false => owner_columns(graph, key.parent),
         };
-        for key in self.keys.iter().filter(is_relevant) {
-            let is_followed =
-                !key.cascades && (self.rules)(key.child).any(|rule| deletes_by_key(rule, key));
-            if !key.cascades && !is_followed {
-                continue;
-            }
-            let owner_columns = match subject_tables.contains(&key.parent) {
-                true => key.columns.iter().map(String::as_str).collect(),
-                false => self.owner_columns(key.parent, &subject_tables),
-            };
-            let others = self
-                .keys
-                .iter()
-                .filter(|other| other.child == key.child && other.columns != key.columns);
-            let mut others = others.filter(|other| {
-                let is_direct = subject_tables.contains(&other.parent);
-                if !is_followed {
-                    // No rule has decided about this cascade, and equal column names prove nothing:
-                    // a comment and its post both have a user_id.
-                    let has_owner = || {
-                        other.parent != key.child
-                            && !self.owner_columns(other.parent, &subject_tables).is_empty()
-                    };
-                    return is_direct || has_owner();
-                }
-                let is_known = |column: &String| {
-                    owner_columns.contains(column.as_str())
-                        || (self.rules)(key.child).any(|rule| mentions_column(rule, column))
-                };
-                is_direct && !other.columns.iter().all(is_known)
-            });
-            if let Some(other) = others.next()
-                && reported.insert(key.child)
-            {
-                warnings.push(format_warning(key, other, is_followed));
+        let is_known = |column: &String| {
+            owner_columns.contains(column) || rules().any(|rule| mentions_column(rule, column))
+        };
+        let other = graph.outgoing(key.child).iter().find(|other| {
+            other.columns != key.columns
+                && is_subject_table(graph, other.parent)
+                && !other.columns.iter().all(is_known)
+        });
+        if let Some(other) = other {
+            let child = graph.table_name(key.child);
+            warnings.entry(key.child).or_insert(format!(
+                "erasing a row of {} also deletes the rows of {child} that refer to it, even if {} in those rows refers to another data \
+                 subject. To keep those rows, add {} to clearColumns in the rule for {child}",
+                graph.table_name(key.parent),
+                other.columns.join(", "),
+                key.columns.join(", ")
+            ));
+        }
+    }
+    warnings.into_values().collect()
+}
+
+/// Returns whether a table holds the data subjects themselves rather than rows that they own: a
+/// rule searches it by identifier, and it refers to no other such table.
+fn is_subject_table(graph: &RuleGraph<'_>, table: u32) -> bool {
+    let is_searched = |table| graph.rules_of(table).any(|(_, r)| !r.columns.is_empty());
+    let mut outgoing = graph.outgoing(table).iter();
+    is_searched(table) && !outgoing.any(|key| key.parent != table && is_searched(key.parent))
+}
+
+/// Returns the columns that identify the owner of a table's rows, in that table or in its
+/// ancestors.
+fn owner_columns<'a>(graph: &RuleGraph<'a>, table: u32) -> BTreeSet<&'a String> {
+    let mut owners = BTreeSet::new();
+    let mut visited = BTreeSet::new();
+    let mut pending = vec![table];
+    while let Some(table) = pending.pop() {
+        if !visited.insert(table) {
+            continue;
+        }
+        owners.extend(graph.rules_of(table).flat_map(|(_, r)| r.columns.keys()));
+        for key in graph.outgoing(table) {
+            if is_subject_table(graph, key.parent) {
+                owners.extend(key.columns);
+            } else {
+                pending.push(key.parent);
             }
         }
-        warnings
     }
-
-    /// Returns whether a table holds the data subjects themselves rather than rows that they own: a
-    /// rule searches it by identifier, and it refers to no other such table.
-    fn is_subject_table(&self, table: u32) -> bool {
-        let is_searched = |table| (self.rules)(table).any(|rule| !rule.columns.is_empty());
-        let mut outgoing = self.keys.iter().filter(|key| key.child == table);
-        is_searched(table) && !outgoing.any(|key| key.parent != table && is_searched(key.parent))
-    }
-
-    /// Returns the columns that identify the owner of a table's rows, in that table or in its
-    /// ancestors.
-    fn owner_columns(&self, table: u32, subject_tables: &BTreeSet<u32>) -> BTreeSet<&'a str> {
-        let (mut owners, mut visited, mut pending) =
-            (BTreeSet::new(), BTreeSet::new(), vec![table]);
-        while let Some(table) = pending.pop() {
-            if !visited.insert(table) {
-                continue;
-            }
-            let matched_columns = (self.rules)(table).flat_map(|rule| rule.columns.keys());
-            owners.extend(matched_columns.map(String::as_str));
-            for key in self.keys.iter().filter(|key| key.child == table) {
-                if subject_tables.contains(&key.parent) {
-                    owners.extend(key.columns.iter().map(String::as_str));
-                } else {
-                    pending.push(key.parent);
-                }
-            }
-        }
-        owners
-    }
+    owners
 }
 
 /// Returns a warning for each table in which several deleting rules match the same identifier in
@@ -154,7 +157,7 @@ pub fn multi_party_warnings(rules: &[TableErasure]) -> Vec<String> {
 }
 
 /// Returns whether a rule deletes rows by following this foreign key.
-fn deletes_by_key(rule: &TableErasure, key: &ForeignKeyEdge<'_>) -> bool {
+fn deletes_by_key(rule: &TableErasure, key: &ForeignKey<'_>) -> bool {
     let mut columns = key.columns.iter();
     rule.clear_columns.is_empty()
         && can_find_by(rule, key.columns)
@@ -166,133 +169,25 @@ fn mentions_column(rule: &TableErasure, column: &String) -> bool {
     matches_column(rule, column) || rule.clear_columns.contains(column)
 }
 
-/// Describes that rows are deleted along `key`, although `other` may link them to another data
-/// subject. `is_followed` is true if a rule's `follow` deletes them, and false if a cascade does.
-fn format_warning(
-    key: &ForeignKeyEdge<'_>,
-    other: &ForeignKeyEdge<'_>,
-    is_followed: bool,
-) -> String {
-    let (child, parent) = (key.child_name, key.parent_name);
-    let (key_columns, other_columns) = (key.columns.join(", "), other.columns.join(", "));
-    if key.child == key.parent {
-        return format!(
-            "deleting a row of {child} cascades to the rows of {child} that refer to it by {key_columns}, even if {other_columns} in those rows identifies \
-             another data subject. To keep those rows, change the foreign key on {key_columns} to ON DELETE SET NULL"
-        );
-    }
-    let remedy = if is_followed {
-        format!("add {key_columns} to clearColumns in the rule for {child}")
-    } else {
-        format!(
-            "change the foreign key on {key_columns} to ON DELETE SET NULL, or clear columns of {parent} instead of deleting its rows"
-        )
-    };
-    format!(
-        "erasing a row of {parent} also deletes the rows of {child} that refer to it, even if {other_columns} in those rows refers to another \
-         data subject. To keep those rows, {remedy}"
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const USERS: u32 = 1;
-    const TABLE_NAMES: [&str; 5] = ["", "users", "teams", "members", "messages"];
-
-    fn rule(column: &str, follow: Option<&str>) -> TableErasure {
-        let mapping = |column: &str, value: &str| [(column.to_owned(), value.to_owned())].into();
-        match follow {
-            None => TableErasure {
-                columns: mapping(column, "userId"),
-                ..TableErasure::default()
-            },
-            Some(table) => TableErasure {
-                follow: mapping(column, table),
-                ..TableErasure::default()
-            },
-        }
-    }
-
-    /// Returns the warnings for keys given as `(child, column, parent, cascades)`.
-    fn warnings_for(keys: &[(u32, &str, u32, bool)], rules: &[(u32, TableErasure)]) -> Vec<String> {
-        let columns: Vec<Vec<String>> = keys.iter().map(|key| vec![key.1.to_owned()]).collect();
-        let keys = keys.iter().zip(&columns);
-        let keys = keys.map(|((child, _, parent, cascades), columns)| ForeignKeyEdge {
-            child: *child,
-            child_name: TABLE_NAMES[*child as usize],
-            columns,
-            parent: *parent,
-            parent_name: TABLE_NAMES[*parent as usize],
-            cascades: *cascades,
-        });
-        let keys: Vec<ForeignKeyEdge<'_>> = keys.collect();
-        let rules_of = |table: u32| {
-            rules
-                .iter()
-                .filter(move |(t, _)| *t == table)
-                .map(|(_, rule)| rule)
-        };
-        CascadeCheck {
-            keys: &keys,
-            rules: rules_of,
-        }
-        .warnings()
-    }
-
-    #[test]
-    fn warns_when_message_has_another_recipient() {
-        let users = (USERS, rule("email", None));
-        let keys = [(4, "sender", USERS, true), (4, "recipient", USERS, false)];
-        let warnings = warnings_for(&keys, std::slice::from_ref(&users));
-        assert_eq!(warnings.len(), 1);
-        assert!(
-            warnings[0].starts_with(
-                "erasing a row of users also deletes the rows of messages that refer to it, even if recipient in those rows refers"
-            ),
-            "{warnings:?}"
-        );
-        // A `follow` rule causes the same warning, unless another rule covers the other column.
-        let keys = keys.map(|(child, column, parent, _)| (child, column, parent, false));
-        let sent = (4, rule("sender", Some("users")));
-        assert_eq!(warnings_for(&keys, &[users.clone(), sent.clone()]).len(), 1);
-        let received = (4, rule("recipient", Some("users")));
-        assert_eq!(
-            warnings_for(&keys, &[users.clone(), sent, received]),
-            [""; 0]
-        );
-        assert_eq!(warnings_for(&keys, &[users]), [""; 0]);
-    }
-
-    #[test]
-    fn warns_when_self_referencing_cascade_deletes_replies() {
-        let rules = [
-            (USERS, rule("id", None)),
-            (4, rule("sender", Some("users"))),
-        ];
-        let thread = |cascades| [(4, "sender", USERS, false), (4, "reply_to", 4, cascades)];
-        let warnings = warnings_for(&thread(true), &rules);
-        assert!(
-            warnings[0].starts_with("deleting a row of messages cascades to the rows of messages that refer to it by reply_to"),
-            "{warnings:?}"
-        );
-        assert_eq!(warnings_for(&thread(false), &rules), [""; 0]);
-    }
-
     #[test]
     fn warns_when_identifier_is_matched_in_several_columns() {
-        let mail = |column: &str| TableErasure {
-            table: "mail".into(),
-            ..rule(column, None)
+        let rule = |table: &str, column: &str| TableErasure {
+            table: table.into(),
+            columns: [(column.to_owned(), "userId".to_owned())].into(),
+            ..TableErasure::default()
         };
+        let mail = |column| rule("mail", column);
         let warnings = multi_party_warnings(&[mail("sender"), mail("recipient")]);
         assert!(
             warnings[0].contains("in recipient or sender"),
             "{warnings:?}"
         );
         assert_eq!(
-            multi_party_warnings(&[mail("sender"), rule("recipient", None)]),
+            multi_party_warnings(&[mail("sender"), rule("note", "recipient")]),
             [""; 0]
         );
         let mut clearing_rule = mail("recipient");
@@ -300,31 +195,6 @@ mod tests {
         assert_eq!(
             multi_party_warnings(&[mail("sender"), clearing_rule]),
             [""; 0]
-        );
-    }
-
-    #[test]
-    fn warns_when_deleting_team_deletes_its_members() {
-        let users = (USERS, rule("id", None));
-        let team = |owner, member| {
-            [
-                (2, owner, USERS, true),
-                (3, "team_id", 2, true),
-                (3, member, USERS, false),
-            ]
-        };
-        let warnings = warnings_for(&team("owner_id", "user_id"), std::slice::from_ref(&users));
-        assert!(
-            warnings[0].contains(
-                "a row of teams also deletes the rows of members that refer to it, even if user_id"
-            ),
-            "{warnings:?}"
-        );
-        assert_eq!(warnings.len(), 1);
-        // The warning is the same if both columns have the same name.
-        assert_eq!(
-            warnings_for(&team("user_id", "user_id"), &[users]),
-            warnings
         );
     }
 }

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cascade_export;
-use crate::cascading_deletes::{CascadeCheck, ForeignKeyEdge};
+use crate::cascading_deletes::{follow_warnings, shared_cascades};
 use crate::polymorphic_columns::normalize_name;
 use crate::rule_graph::{
     ForeignKey, OnDelete, RuleGraph, TableRule, columns_to_clear, matches_column,
@@ -101,6 +101,8 @@ pub fn findings(graph: &RuleGraph<'_>, columns: &ColumnsByTable) -> Vec<Finding>
     let references =
         (0..graph.rules.len()).filter_map(|index| ambiguous_reference(graph, index, &erased));
     let mut findings = Vec::new();
+    // Of two omissions about one key, the first keeps its text.
+    merge_omissions(&mut findings, shared_cascades(graph, &erased));
     merge_omissions(&mut findings, children.chain(parents).chain(references));
     let advice = cascade_advice(graph).into_iter();
     findings.extend(advice.map(|detail| Finding::new(Severity::Advice, detail)));
@@ -345,39 +347,10 @@ pub(crate) fn personal_data_indicator(table: &str, columns: &[String]) -> Option
     has_personal_name.then(|| "its name".to_owned())
 }
 
-/// Returns advice on rows of other data subjects that an erasure deletes, and on cascading tables
+/// Returns advice on rows of other data subjects that a rule deletes, and on cascading tables
 /// that an export cannot read.
 fn cascade_advice(graph: &RuleGraph<'_>) -> Vec<String> {
-    let cascades = graph.cascades();
-    let cascading: BTreeSet<_> = cascades
-        .iter()
-        .map(|k| (k.child, k.columns, k.parent))
-        .collect();
-    let keys = graph.foreign_keys().map(|key| ForeignKeyEdge {
-        child: key.child,
-        child_name: graph.table_name(key.child),
-        columns: key.columns,
-        parent: key.parent,
-        parent_name: graph.table_name(key.parent),
-        cascades: cascading.contains(&(key.child, key.columns, key.parent)),
-    });
-    let keys: Vec<ForeignKeyEdge<'_>> = keys.collect();
-    let check = CascadeCheck {
-        keys: &keys,
-        rules: |table| graph.rules_of(table).map(|(_, rule)| rule),
-    };
-    let mut advice = check.warnings();
-    let into_subjects = cascades
-        .iter()
-        .filter(|key| graph.identifies_subjects(key.child));
-    advice.extend(into_subjects.map(|key| {
-        let (child, parent, columns) = (graph.table_name(key.child), graph.table_name(key.parent), key.columns.join(", "));
-        format!(
-            "deleting a row of {parent} cascades to the rows of {child} that refer to it by {columns}, which may belong to other data \
-             subjects: to keep them, add a rule for {child} with follow: {} and clearColumns: [{}]",
-            format_key_map(key, parent), columns_to_clear(key.columns, key.referenced)
-        )
-    }));
+    let mut advice = follow_warnings(graph);
     let unreadable = cascade_export::plan_cascade_export(graph)
         .unreadable
         .into_iter();

@@ -44,7 +44,11 @@ pub fn apply(reach: &Reach<'_>, entries: &[DataMapEntry], findings: &mut Vec<Fin
         keys.map(|gap| gap.name(reach))
             .chain(cascading.map(|table| reach.name(table))),
     );
-    findings.retain(|f| f.severity != Severity::Omission || !answered.contains(f.name()));
+    let intended = intended_cascades(reach, &declarations);
+    findings.retain(|f| {
+        f.severity != Severity::Omission
+            || !answered.contains(f.name()) && !intended.contains(f.name())
+    });
     if reach.schema.is_mysql {
         // No declaration makes the database accept such a deletion.
         let restricting = restricting_key_findings(&reach.graph).into_iter();
@@ -82,6 +86,21 @@ pub fn apply(reach: &Reach<'_>, entries: &[DataMapEntry], findings: &mut Vec<Fin
             .into_iter()
             .flat_map(|entry| to_statements(entry, &exported)),
     );
+}
+
+/// Returns the names of the cascading keys whose rows the map allows an erasure to delete. Only an entry
+/// with the key's columns counts, so that one for the table cannot hide a new key.
+fn intended_cascades(reach: &Reach<'_>, declarations: &Declarations<'_>) -> BTreeSet<String> {
+    let names = reach.cascades.iter().filter_map(|key| {
+        let table = reach.tables.get(&key.child)?;
+        let is_declared = |column| {
+            let entry = declarations.of_column(table, column);
+            entry.is_some_and(|entry| entry.subject_data == SubjectData::None)
+        };
+        let is_intended = key.columns.iter().all(is_declared);
+        is_intended.then(|| omission_name(&reach.name(table), key.columns))
+    });
+    names.collect()
 }
 
 fn to_omission(reach: &Reach<'_>, gap: &Gap<'_>) -> Finding {

@@ -17,7 +17,7 @@ const TARGET_CHANGED: &str = "the erasure was rolled back, because no coverage s
 /// What the worker knows beyond the data subjects to erase.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ErasureGuards<'a> {
-    /// The data subjects under a legal hold. No row that the rules select for one may be erased.
+    /// The data subjects under a legal hold. No row that the erasure of one would change may change.
     pub held: &'a [Identifiers],
     /// The state of the target whose findings the ledger has.
     pub scanned: Option<&'a TargetVersion>,
@@ -65,7 +65,8 @@ pub fn is_target_change(error: &TargetError) -> bool {
 }
 
 /// How often each fingerprint occurs among the held rows, by table. A fingerprint covers a row's
-/// primary key and the columns that rules clear, so the application's other updates do not change it.
+/// primary key and the columns that rules or foreign keys clear, so the application's other updates do not
+/// change it.
 pub type HeldRows<F> = BTreeMap<(String, F), u32>;
 
 /// Fails if the erasure's transaction lacks a held row that another session sees.

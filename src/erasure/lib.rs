@@ -28,10 +28,11 @@
 //! - [`secret_names`]: recognizes names that suggest a secret
 //! - [`dry_run`]: counts the rows that an erasure would change
 //! - [`cascade_export`]: plans the export of rows that only `ON DELETE CASCADE` reaches
-//! - [`cascading_deletes`]: warns when an erasure also deletes other people's rows
+//! - [`cascading_deletes`]: reports when an erasure also deletes other people's rows
 //! - [`polymorphic_columns`]: detects ID columns that refer to several types of entity
 //! - [`account_search`]: finds accounts by address and by ID
 //! - [`guards`]: keeps an erasure from changing held or retained rows, or an unscanned schema
+//! - `held_rows`: finds the rows of held data subjects that only foreign keys reach
 //! - [`row_keys`]: records the keys of the rows that an address found
 //! - `table_name_matching`: guesses from its name which table a column refers to
 //! - `postgresql`, `mysql`: the SQL connectors
@@ -77,6 +78,7 @@ pub mod withhold;
 mod data_map;
 mod function_source;
 mod guessed_omissions;
+mod held_rows;
 mod mysql;
 mod postgresql;
 mod reach;

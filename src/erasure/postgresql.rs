@@ -131,6 +131,7 @@ pub struct PostgreSqlConnector {
     reverse_order: AtomicBool,
     scan_cache: Arc<coverage_scan::ScanCache>,
     key_cache: keys::KeyCache,
+    descendant_key_cache: keys::KeyCache,
     is_read_only: bool,
     opt_outs: Option<Box<SqlOptOuts>>,
     /// Whether `rules` record opt-outs instead of erasing data.
@@ -318,6 +319,7 @@ impl PostgreSqlConnector {
             reverse_order: AtomicBool::new(false),
             scan_cache: Arc::default(),
             key_cache: keys::KeyCache::default(),
+            descendant_key_cache: keys::KeyCache::default(),
             is_read_only: false,
             opt_outs: None,
             writes_opt_outs: false,

@@ -336,7 +336,7 @@ impl<'a> RuleGraph<'a> {
     ///
     /// `reviews.moderator_id` and `reviews.order_id` have the same structure, so `key` must be
     /// named after its parent.
-    fn is_detail_of_owner(&self, key: &ForeignKey<'_>, other: &ForeignKey<'_>) -> bool {
+    pub(crate) fn is_detail_of_owner(&self, key: &ForeignKey<'_>, other: &ForeignKey<'_>) -> bool {
         let names_parent = |column: &String| is_named_after(column, self.table_name(key.parent));
         let is_erased_with_parent = |link: &ForeignKey<'_>| {
             let mut rules = self.rules_of(link.child).map(|(_, rule)| rule);

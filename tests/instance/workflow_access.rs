@@ -428,6 +428,8 @@ async fn worker_can_read_cascading_tables_and_keys_to_shared_rows() {
          CREATE TABLE post (id int PRIMARY KEY, author int REFERENCES customer ON DELETE CASCADE); \
          CREATE TABLE attachment (post int REFERENCES post ON DELETE CASCADE); \
          CREATE TABLE dispute (customer int REFERENCES customer); \
+         CREATE TABLE visit (customer int REFERENCES customer ON DELETE SET NULL); \
+         CREATE TABLE trade (price int, buyer int REFERENCES customer ON DELETE SET NULL, seller int REFERENCES customer ON DELETE SET NULL); \
          CREATE TABLE staff (salary int, home int REFERENCES address)";
     node.app_sql(schema).await.unwrap();
     let address = TableAccess {
@@ -448,8 +450,7 @@ async fn worker_can_read_cascading_tables_and_keys_to_shared_rows() {
     })
     .await;
     let columns = node.sql_in("app", readable).await;
-    let expected =
-        "address.id attachment.post customer.home customer.id post.author post.id staff.home";
+    let expected = "address.id attachment.post customer.home customer.id post.author post.id staff.home trade.buyer trade.seller";
     assert_eq!(columns.as_deref(), Ok(expected));
 }
 

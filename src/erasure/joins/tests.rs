@@ -448,7 +448,7 @@ fn cascade_continues_through_anonymized_rows() {
             &json!({"table": "post", "follow": {"author": "customer"}, "clearColumns": clear}),
         )
     };
-    let report = "erasing a row of post also deletes the rows of comment";
+    let report = "deleting a row of post cascades to the rows of comment";
     assert!(finding_details(comments, &posts(&["body"])).contains(report));
     assert!(!finding_details(comments, &posts(&["body", "author"])).contains(report));
 
@@ -463,4 +463,44 @@ fn cascade_continues_through_anonymized_rows() {
     let report = "cascades to the rows of customer that refer to it by referrer";
     assert!(finding_details(referrals, &customers(&["name"])).contains(report));
     assert!(!finding_details(referrals, &customers(&["name", "home"])).contains(report));
+}
+
+#[test]
+fn cascade_blocks_only_if_its_rows_can_involve_another_subject() {
+    let rules = json!([{"table": "customer", "where": {"id": "customerId"}}]);
+    for (keys, expected) in [
+        (
+            "cart.id cart.owner>customer.id! item.cart>cart.id! item.product>product.id",
+            "",
+        ),
+        (
+            "mail.sender>customer.id! mail.recipient>customer.id",
+            "mail.sender",
+        ),
+        (
+            "note.id note.writer>customer.id! note.reply>note.id!",
+            "note.reply",
+        ),
+        (
+            "team.id team.customer>customer.id! seat.team>team.id! seat.customer>customer.id!",
+            "seat.team",
+        ),
+    ] {
+        let findings = with_graph(&format!("customer.id {keys}"), &rules, |graph| {
+            coverage::findings(graph, &ColumnsByTable::new())
+        });
+        let blocking = findings.iter().filter(|finding| finding.blocks_erasure);
+        let names: Vec<&str> = blocking.map(|finding| finding.name()).collect();
+        assert_eq!(names.join(" "), expected, "{keys}");
+    }
+}
+
+#[test]
+fn follow_rule_gets_a_warning_unless_another_rule_covers_the_other_subject() {
+    let keys = "customer.id mail.sender>customer.id mail.recipient>customer.id";
+    let follow = |column: &str| json!({"table": "mail", "follow": {column: "customer"}});
+    let mut rules = with_customer(&follow("sender"));
+    assert!(finding_details(keys, &rules).contains("even if recipient in those rows"));
+    rules.as_array_mut().unwrap().push(follow("recipient"));
+    assert_eq!(finding_details(keys, &rules), "");
 }

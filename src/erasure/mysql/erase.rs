@@ -116,7 +116,7 @@ impl MySqlConnector {
             };
             self.erase_table(connection, &table, &mut counts).await?;
         }
-        self.check_guards(connection, &rules, &retained, guards)
+        self.check_guards(connection, &rules, &catalog, &retained, guards)
             .await?;
         let committed = connection.execute("COMMIT", "commit the erasure").await;
         committed.map_err(|error| {

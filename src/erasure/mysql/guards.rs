@@ -3,17 +3,19 @@
 
 use mysql_async::{Row, Value};
 
+use super::catalog::Catalog;
 use super::columns::ColumnType;
 use super::connection::MySqlConnection;
 use super::resolution::format_value;
 use super::row_query::{
     KeyedRows, SearchCriteria, primary_key_condition, row_key_string, rule_queries,
 };
-use super::rules::{ResolvedRule, qualified_name};
+use super::rules::{ResolvedRule, keyless_cascade_rule, qualified_name, rule_graph};
 use super::shared_rows::Locking;
 use super::{MAX_BATCH_SIZE, MySqlConnector, quote_identifier};
 use crate::bisection::{BatchItem, ConnectorError};
 use crate::guards::{ErasureGuards, HeldRows, TargetVersion, check_held_rows, retained_rows_error};
+use crate::held_rows::HeldRowsPlan;
 use crate::row_keys::{keyed_rules, usable_keys};
 use domicile_requests::model::Identifiers;
 
@@ -137,6 +139,7 @@ impl MySqlConnector {
         &self,
         connection: &mut MySqlConnection,
         rules: &[ResolvedRule],
+        catalog: &Catalog,
         retained: &RetainedRows,
         guards: ErasureGuards<'_>,
     ) -> Result<(), ConnectorError> {
@@ -144,15 +147,27 @@ impl MySqlConnector {
             guards.check_version(&self.query_version(connection).await?)?;
         }
         if !guards.held.is_empty() {
+            let database = connection.database.clone();
+            let plan = &HeldRowsPlan::new(&rule_graph(&self.rules, catalog, &database));
+            let mut rules = rules.to_vec();
+            rules.extend(
+                plan.rules
+                    .iter()
+                    .map(|r| keyless_cascade_rule(r, &database)),
+            );
+            let rules = &rules;
             // Another session does not see the erasure's changes.
             let read = |mut other: MySqlConnection| async move {
-                (self.read_held_rows(&mut other, rules, guards).await, other)
+                (
+                    self.read_held_rows(&mut other, rules, plan, guards).await,
+                    other,
+                )
             };
             let committed = self
                 .with_connection(&self.probe_connection, "domicile-rights-prober", read)
                 .await?;
             if !committed.is_empty() {
-                let remaining = self.read_held_rows(connection, rules, guards).await?;
+                let remaining = self.read_held_rows(connection, rules, plan, guards).await?;
                 check_held_rows(&committed, &remaining)?;
             }
         }
@@ -193,6 +208,7 @@ impl MySqlConnector {
         &self,
         connection: &mut MySqlConnection,
         rules: &[ResolvedRule],
+        plan: &HeldRowsPlan,
         guards: ErasureGuards<'_>,
     ) -> Result<HeldRows<String>, ConnectorError> {
         let mut held = HeldRows::new();
@@ -204,6 +220,8 @@ impl MySqlConnector {
                 let mut columns = rule.key_expressions("t0");
                 columns
                     .extend(cleared.map(|c| format!("CRC32(t0.{})", quote_identifier(&c.column))));
+                let keys = plan.key_columns(rule.table_id);
+                columns.extend(keys.map(|column| format!("t0.{}", quote_identifier(column))));
                 for query in rule_queries(rules, &criteria, index) {
                     let (sql, parameters) = query.to_sql(&columns, &[]);
                     let on_row = |row: Row| {

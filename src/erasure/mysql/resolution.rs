@@ -113,7 +113,7 @@ impl MySqlConnector {
                     }
                     true
                 };
-                let action = "look up accounts for spec.resolve";
+                let action = "look up accounts";
                 connection
                     .for_each_row(
                         &format!("SELECT {sql}"),

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 use tokio_postgres::types::Type;
 
-use super::catalog::{ALL_COLUMNS_SQL, split_table_name};
+use super::catalog::ALL_COLUMNS_SQL;
 use super::connection::{Parameter, TargetConnection};
 use super::error::ConnectorError;
 use super::parameters::BatchParameters;
@@ -144,22 +144,9 @@ impl PostgreSqlConnector {
         rules: &mut Vec<ResolvedRule>,
     ) -> Result<CascadeExport, ConnectorError> {
         let keys = self.descendant_keys(connection, listed).await?;
-        let mut oids: Vec<u32> = rules.iter().map(|rule| rule.oid).collect();
-        let graph = table_joins::build_graph(listed, oids.clone(), &keys);
+        let graph = table_joins::build_graph(listed, rules.iter().map(|rule| rule.oid), &keys);
         let export = cascade_export::plan_cascade_export(&graph);
-        oids.extend(export.rules.iter().map(|rule| rule.table));
-        for cascade in &export.rules {
-            let (schema, table) = split_table_name(&cascade.name);
-            let mut rule = ResolvedRule {
-                name: cascade.name.clone(),
-                schema,
-                table,
-                oid: cascade.table,
-                ..ResolvedRule::default()
-            };
-            rule.set_joins(&graph, &oids, cascade.joins.clone());
-            rules.push(rule);
-        }
+        table_joins::append_cascade_rules(rules, &graph, &export.rules);
         Ok(export)
     }
 

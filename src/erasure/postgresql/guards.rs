@@ -11,11 +11,14 @@ use super::queries::guards::{
     fingerprints_sql, remaining_tuples_sql, surviving_tuples_sql, tuples_sql,
 };
 use super::queries::{ParameterLayout, account_lookup_sql};
-use super::rules::ResolvedRule;
+use super::rules::{ResolvedRule, refused_error};
+use super::statement_groups::MAX_RULES_PER_STATEMENT;
+use super::table_joins::{append_cascade_rules, build_graph};
 use super::{
     BatchItem, PostgreSqlConnector, TransactionContext, server_timeout_ms, statements, with_timeout,
 };
 use crate::guards::{ErasureGuards, HeldRows, TargetVersion, check_held_rows, retained_rows_error};
+use crate::held_rows::HeldRowsPlan;
 use crate::row_keys::{KeyedRule, keyed_rules, usable_keys};
 use domicile_requests::model::Identifiers;
 
@@ -43,6 +46,14 @@ const SUSPECT_TRIGGERS_SQL: &str = "SELECT DISTINCT t.tgname::pg_catalog.text FR
 
 /// The retained rows before the erasure: each result row of [`tuples_sql`], with its rule.
 type RetainedRows = Vec<(ResolvedRule, Row)>;
+
+/// The rules that select the rows of held data subjects.
+struct HeldRowRules {
+    /// The `primary_key` of each also has the foreign key columns that its fingerprints cover.
+    rules: Vec<ResolvedRule>,
+    /// The indexes of the rules of each query.
+    groups: Vec<Vec<usize>>,
+}
 
 impl PostgreSqlConnector {
     pub(super) async fn query_version(
@@ -130,7 +141,13 @@ impl PostgreSqlConnector {
         };
         let reading = Box::pin(reader.begin(connection, "", statements::NO_OP_SQL)).await?;
         let retained = self
-            .query_groups(connection, &reading, batch, tuples_sql)
+            .query_groups(
+                connection,
+                &reading.rules,
+                &reading.groups,
+                batch,
+                tuples_sql,
+            )
             .await?;
         Ok(retained
             .into_iter()
@@ -164,10 +181,13 @@ impl PostgreSqlConnector {
         // Both statements are pipelined in one round trip.
         let (checked, deferred) = join!(check_version, run_deferred);
         checked.and(deferred)?;
-        let committed = self.read_committed_held_rows(guards).await?;
-        if !committed.is_empty() {
-            let remaining = self.read_held_rows(connection, transaction, guards).await?;
-            check_held_rows(&committed, &remaining)?;
+        if !guards.held.is_empty() {
+            let held = Box::pin(self.plan_held_rows(connection, transaction)).await?;
+            let committed = self.read_committed_held_rows(&held, guards).await?;
+            if !committed.is_empty() {
+                let remaining = self.read_held_rows(connection, &held, guards).await?;
+                check_held_rows(&committed, &remaining)?;
+            }
         }
         for (rule, row) in retained {
             if let Some(triggers) = self
@@ -180,24 +200,52 @@ impl PostgreSqlConnector {
         Ok(())
     }
 
+    /// Extends the transaction's rules to the rows that foreign keys would delete or unlink.
+    async fn plan_held_rows(
+        &self,
+        connection: &TargetConnection,
+        transaction: &TransactionContext,
+    ) -> Result<HeldRowRules, ConnectorError> {
+        let expansion = transaction.expansion.as_ref();
+        let listed = expansion.map_or(&self.rules, |e| &e.rules);
+        let keys = self.cached_descendant_keys(connection, listed).await?;
+        let mut rules = transaction.rules.clone();
+        let graph = build_graph(listed, rules.iter().map(|rule| rule.oid), &keys);
+        let plan = HeldRowsPlan::new(&graph);
+        if let Some(table) = &plan.unreadable {
+            return Err(ConnectorError::for_batch(refused_error(format!(
+                "erasures wait, because a legal hold may protect rows of {table}, which the worker's role cannot read: {}",
+                self.grantor().choose_remedy("GRANT SELECT on that table")
+            ))));
+        }
+        append_cascade_rules(&mut rules, &graph, &plan.rules);
+        for (index, rule) in rules.iter_mut().enumerate() {
+            // A listed table without a primary key is compared by tuple ID, which any update changes.
+            if index >= listed.len() || !rule.primary_key.is_empty() {
+                rule.primary_key.extend(plan.key_columns(rule.oid).cloned());
+            }
+        }
+        let added: Vec<usize> = (listed.len()..rules.len()).collect();
+        let mut groups = transaction.groups.clone();
+        groups.extend(added.chunks(MAX_RULES_PER_STATEMENT).map(<[_]>::to_vec));
+        Ok(HeldRowRules { rules, groups })
+    }
+
     /// Reads the held rows in another session, which does not see the erasure's changes.
     async fn read_committed_held_rows(
         &self,
+        rules: &HeldRowRules,
         guards: ErasureGuards<'_>,
     ) -> Result<HeldRows<i64>, ConnectorError> {
-        if guards.held.is_empty() {
-            return Ok(HeldRows::new());
-        }
         let begin_sql = &statements::begin_read_only_sql(
             self.limits.lock.as_millis(),
             server_timeout_ms(self.statement_timeout()),
         );
         let read = |connection: TargetConnection| async move {
             let held = async {
-                let reading = self
-                    .begin(&connection, begin_sql, statements::NO_OP_SQL)
-                    .await?;
-                let held = self.read_held_rows(&connection, &reading, guards).await?;
+                let begin = connection.session.client.batch_execute(begin_sql);
+                self.await_query(begin, ACTION).await?;
+                let held = self.read_held_rows(&connection, rules, guards).await?;
                 let commit = connection.session.client.batch_execute("COMMIT");
                 self.await_query(commit, ACTION).await?;
                 Ok(held)
@@ -211,12 +259,12 @@ impl PostgreSqlConnector {
     async fn read_held_rows(
         &self,
         connection: &TargetConnection,
-        transaction: &TransactionContext,
+        HeldRowRules { rules, groups }: &HeldRowRules,
         guards: ErasureGuards<'_>,
     ) -> Result<HeldRows<i64>, ConnectorError> {
         let (mut held, subjects) = (HeldRows::new(), guards.held_subjects());
         for (rule, row) in self
-            .query_groups(connection, transaction, &subjects, fingerprints_sql)
+            .query_groups(connection, rules, groups, &subjects, fingerprints_sql)
             .await?
         {
             let fingerprints: Option<Vec<i64>> = row
@@ -233,7 +281,8 @@ impl PostgreSqlConnector {
     async fn query_groups<'t>(
         &self,
         connection: &TargetConnection,
-        transaction: &'t TransactionContext,
+        rules: &'t [ResolvedRule],
+        groups: &[Vec<usize>],
         subjects: &[BatchItem<'_>],
         build_sql: fn(&[ResolvedRule], &ParameterLayout<'_>) -> String,
     ) -> Result<Vec<(&'t ResolvedRule, Row)>, ConnectorError> {
@@ -241,11 +290,11 @@ impl PostgreSqlConnector {
         if subjects.is_empty() {
             return Ok(results);
         }
-        let layout = ParameterLayout::new(&transaction.rules);
+        let layout = ParameterLayout::new(rules);
         let parameters = BatchParameters::new(&layout, subjects);
         let query = async {
-            for group in &transaction.groups {
-                let sql = build_sql(&transaction.rules, &layout.for_group(group));
+            for group in groups {
+                let sql = build_sql(rules, &layout.for_group(group));
                 for row in connection
                     .session
                     .client
@@ -253,7 +302,7 @@ impl PostgreSqlConnector {
                     .await?
                 {
                     let index = usize::try_from(row.try_get::<_, i32>(0)?).ok();
-                    results.extend(index.and_then(|i| transaction.rules.get(i)).zip(Some(row)));
+                    results.extend(index.and_then(|i| rules.get(i)).zip(Some(row)));
                 }
             }
             Ok(())

@@ -246,15 +246,17 @@ impl PostgreSqlConnector {
                 read_constraints_version(connection),
                 connection.query(TABLES_SQL, &parameters)
             )?;
-            // The suffix distinguishes these keys from the fewer ones that `join_keys` caches.
-            Ok(cache_version(&constraints, &Catalog::from_rows(&tables, &[])?) + " descendants")
+            Ok(cache_version(
+                &constraints,
+                &Catalog::from_rows(&tables, &[])?,
+            ))
         });
         let version = self.await_query(queries, "read the foreign keys").await?;
-        if let Some(keys) = self.key_cache.get(&version) {
+        if let Some(keys) = self.descendant_key_cache.get(&version) {
             return Ok(keys);
         }
         let keys = self.descendant_keys(connection, rules).await?;
-        self.key_cache.set(version, &keys);
+        self.descendant_key_cache.set(version, &keys);
         Ok(keys)
     }
 

@@ -13,7 +13,7 @@ use domicile_api::rights_targets::Resolution;
 use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
-const ACTION: &str = "look up accounts for spec.resolve";
+const ACTION: &str = "look up accounts";
 
 impl PostgreSqlConnector {
     pub(super) async fn find_accounts(

@@ -2,8 +2,10 @@
 //! through another table. [`crate::joins`] determines the columns to join on, and this module adds
 //! the schema-qualified equality operator for each pair of columns.
 
-use super::catalog::{DEFAULT_SCHEMA, KeyConstraint};
+use super::catalog::{DEFAULT_SCHEMA, KeyConstraint, split_table_name};
+use super::rules::ResolvedRule;
 use super::statements::quote_ident;
+use crate::cascade_export::CascadeRule;
 use crate::joins::Join;
 use crate::rule_graph::{RuleGraph, TableRule};
 use domicile_api::rights_targets::TableErasure;
@@ -72,6 +74,28 @@ pub fn build_graph<'a>(
         .zip(oids)
         .map(|(rule, table)| TableRule { rule, table });
     RuleGraph::new(listed.collect(), keys, DEFAULT_SCHEMA)
+}
+
+/// Appends generated rules to the resolved `rules` of `graph`.
+pub fn append_cascade_rules(
+    rules: &mut Vec<ResolvedRule>,
+    graph: &RuleGraph<'_>,
+    cascades: &[CascadeRule],
+) {
+    let listed = rules.iter().map(|rule| rule.oid);
+    let oids: Vec<u32> = listed.chain(cascades.iter().map(|c| c.table)).collect();
+    for cascade in cascades {
+        let (schema, table) = split_table_name(&cascade.name);
+        let mut rule = ResolvedRule {
+            name: cascade.name.clone(),
+            schema,
+            table,
+            oid: cascade.table,
+            ..ResolvedRule::default()
+        };
+        rule.set_joins(graph, &oids, cascade.joins.clone());
+        rules.push(rule);
+    }
 }
 
 /// Builds a column pair with the equality operator of the foreign key between the two tables, in

@@ -101,6 +101,7 @@ impl PostgreSqlConnector {
             reverse_order: false.into(),
             scan_cache: Arc::clone(&self.scan_cache),
             key_cache: KeyCache::default(),
+            descendant_key_cache: KeyCache::default(),
             is_read_only: self.is_read_only,
             opt_outs: None,
             writes_opt_outs: self.writes_opt_outs,

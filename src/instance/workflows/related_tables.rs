@@ -4,7 +4,8 @@
 //!
 //! An export (for a data subject access request) reads the tables that a deletion would reach by
 //! `ON DELETE CASCADE`. A `referencedBy` rule reads the foreign key columns that refer to its
-//! table, to check whether a row is shared. Workers get no other privileges on unlisted tables.
+//! table, to check whether a row is shared. A legal hold needs the columns of `ON DELETE SET NULL` keys, in
+//! a table that has several. Workers get no other privileges on unlisted tables.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ use crate::postgres::session::redact_error;
 /// `referencedBy` rules. A foreign key of a partition counts as its root table's, which is the
 /// table that workers query.
 const RELATED_TABLES_SQL: &str = "WITH RECURSIVE foreign_key AS ( \
-       SELECT k.conrelid, k.conkey, k.confrelid AS parent, k.confdeltype = 'c' AS cascades, \
+       SELECT k.conrelid, k.conkey, k.confrelid AS parent, k.confdeltype = 'c' AS cascades, k.confdeltype IN ('n', 'd') AS unlinks, \
          coalesce(pg_partition_root(k.conrelid)::oid, k.conrelid) AS child \
        FROM pg_constraint k WHERE k.contype = 'f'), \
      named AS (SELECT c.oid, w.deleted FROM (SELECT *, true FROM unnest($1::text[], $2::text[]) \
@@ -26,7 +27,11 @@ const RELATED_TABLES_SQL: &str = "WITH RECURSIVE foreign_key AS ( \
        JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = w.name::name), \
      cascading(oid) AS (SELECT k.child FROM named JOIN foreign_key k ON k.parent = named.oid WHERE named.deleted AND k.cascades \
        UNION SELECT k.child FROM cascading JOIN foreign_key k ON k.parent = cascading.oid WHERE k.cascades), \
+     unlinking AS (SELECT k.*, count(*) OVER (PARTITION BY k.child) AS keys FROM foreign_key k \
+       WHERE k.unlinks AND k.parent IN (SELECT oid FROM named WHERE deleted UNION SELECT oid FROM cascading)), \
      needed(oid, column_name) AS (SELECT oid, NULL::text FROM cascading \
+       UNION SELECT k.child, a.attname::text FROM unlinking k \
+       JOIN pg_attribute a ON a.attrelid = k.conrelid AND a.attnum = ANY (k.conkey) WHERE k.keys > 1 \
        UNION SELECT k.child, a.attname::text FROM named JOIN foreign_key k ON k.parent = named.oid \
        JOIN pg_attribute a ON a.attrelid = k.conrelid AND a.attnum = ANY (k.conkey) WHERE NOT named.deleted) \
      SELECT n.nspname::text, c.relname::text, needed.column_name FROM needed \

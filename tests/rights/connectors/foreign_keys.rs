@@ -324,7 +324,14 @@ async fn reports_foreign_keys_to_anonymized_row() {
             omissions(&*server.connector(&rules)).await,
             ["comments.author"]
         );
-        let rules = json!([users, posts, comments("author", "users")]);
+        // The cascade would delete other people's comments on the data subject's posts.
+        let own = comments("author", "users");
+        let rules = json!([users, posts, own]);
+        assert_eq!(
+            omissions(&*server.connector(&rules)).await,
+            ["comments.post"]
+        );
+        let rules = json!([users, posts, own, comments("post", "posts")]);
         assert_eq!(omissions(&*server.connector(&rules)).await, [""; 0]);
     }
 }

@@ -7,7 +7,7 @@ use domicile::requests::model::{Finding, Identifiers, Severity};
 use serde_json::json;
 
 use super::mysql::MariaDbFixture;
-use super::postgres::{WORKER_ROLE, postgres_with_schema, row_counts, rule};
+use super::postgres::{postgres_with_schema, row_counts, rule};
 use super::suite::{ExportItem, assert_absent, erase_ok, export_ok, identifiers};
 
 /// The data subject has the same ID as a product.
@@ -192,55 +192,6 @@ async fn suggests_only_filter_for_uncovered_polymorphic_table() {
     assert_eq!(findings[0].about.as_deref(), Some("comments"));
     assert!(
         findings[0].detail.contains("Include only: {item_type: …}"),
-        "{findings:?}"
-    );
-}
-
-/// The check reports, before any erasure, that a cascade deletes rows that also refer to other
-/// subjects.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reports_cascade_to_rows_shared_with_other_subjects() {
-    let schema = "CREATE TABLE users (id int PRIMARY KEY, email varchar(50)); \
-         CREATE TABLE messages (id int PRIMARY KEY, sender int, recipient int, \
-           FOREIGN KEY (sender) REFERENCES users (id) ON DELETE CASCADE, \
-           FOREIGN KEY (recipient) REFERENCES users (id) ON DELETE CASCADE); \
-         CREATE INDEX m ON messages (sender); CREATE INDEX n ON messages (recipient)";
-    let expected_prefix =
-        "erasing a row of users also deletes the rows of messages that refer to it, even if ";
-    let users = || rule("users", "email", "email", &[]);
-    let fixture = postgres_with_schema(&format!(
-        "{schema}; GRANT SELECT ON messages TO \"{WORKER_ROLE}\""
-    ))
-    .await;
-    let findings = findings_with_severity(
-        &*fixture.connector_for_rules(vec![users()]),
-        Severity::Advice,
-    )
-    .await;
-    assert!(
-        findings
-            .iter()
-            .any(|f| f.detail.starts_with(expected_prefix)),
-        "{findings:?}"
-    );
-
-    // On MariaDB, list `messages` too, because the worker's user normally sees only the listed
-    // tables.
-    let fixture = MariaDbFixture::with_schema(&[], schema).await;
-    let messages = TableErasure {
-        table: "messages".into(),
-        follow: [("sender".to_owned(), "users".to_owned())].into(),
-        ..TableErasure::default()
-    };
-    let findings = findings_with_severity(
-        &*fixture.connector_for_rules(vec![users(), messages]),
-        Severity::Advice,
-    )
-    .await;
-    assert!(
-        findings
-            .iter()
-            .any(|f| f.detail.starts_with(expected_prefix)),
         "{findings:?}"
     );
 }
