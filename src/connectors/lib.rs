@@ -36,7 +36,7 @@ pub use domicile_erasure::connector::merge_results;
 pub use domicile_erasure::{
     Connector, ConnectorLimits, ExportWriter, Presence, Residue, Subject, SubjectResults,
 };
-pub use domicile_erasure::{content_scan, guards, row_keys, target_check};
+pub use domicile_erasure::{accounts, content_scan, guards, row_keys, target_check};
 pub use domicile_shared::target_error::{FailureReason, TargetError};
 
 use std::path::Path;
@@ -58,11 +58,12 @@ pub fn build_connector(
     role: &str,
     limits: ConnectorLimits,
 ) -> anyhow::Result<Box<dyn Connector>> {
+    let name = &target.name;
     let connector: Box<dyn Connector> = match &target.system {
         System::PostgreSql { store, erase, .. } => {
             let (target, store, role) = (target.clone(), store.clone(), role.to_owned());
             let (tls_dir, credentials_dir) = (tls_dir.to_owned(), credentials_dir.to_owned());
-            use_recorded_keys(erase, move |erase| {
+            use_recorded_keys(name, erase, move |erase| {
                 let build = |rules: &[_]| {
                     PostgreSqlConnector::new(
                         &target,
@@ -83,7 +84,7 @@ pub fn build_connector(
         }
         System::MySql { erase, .. } => {
             let (target, credentials_dir) = (target.clone(), credentials_dir.to_owned());
-            use_recorded_keys(erase, move |erase| {
+            use_recorded_keys(name, erase, move |erase| {
                 let build =
                     |rules: &[_]| MySqlConnector::new(&target, rules, &credentials_dir, limits);
                 let eraser =

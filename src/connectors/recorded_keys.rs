@@ -1,6 +1,7 @@
-//! Wraps a SQL connector so that a repeated erasure also acts on the keys that an earlier one recorded.
+//! Wraps a SQL connector so that it also finds rows by their primary keys: those that an earlier erasure
+//! recorded, and those of the accounts that staff selected among several with one address.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -14,13 +15,16 @@ use domicile_erasure::guards::ErasureGuards;
 use domicile_erasure::row_keys::{is_key_name, rule_by_key};
 use domicile_requests::evidence::Evidence;
 use domicile_requests::model::Finding;
+use domicile_requests::resolution::derived::AccountKey;
 
 /// `build` creates a connector to the target with the given erasure rules.
 pub fn use_recorded_keys(
+    target: &str,
     rules: &[TableErasure],
     build: impl Fn(&[TableErasure]) -> Box<dyn Connector> + Send + Sync + 'static,
 ) -> Box<dyn Connector> {
     Box::new(KeyedConnector {
+        target: target.to_owned(),
         inner: build(rules),
         rules: rules.to_vec(),
         build,
@@ -28,9 +32,42 @@ pub fn use_recorded_keys(
 }
 
 struct KeyedConnector<B> {
+    target: String,
     inner: Box<dyn Connector>,
     rules: Vec<TableErasure>,
     build: B,
+}
+
+impl<B: Fn(&[TableErasure]) -> Box<dyn Connector>> KeyedConnector<B> {
+    /// Returns a copy of each rule of the account table that searches by the subjects' [`AccountKey`]s.
+    fn selection_rules(&self, subjects: &[Subject<'_>]) -> Vec<TableErasure> {
+        let pairs = subjects.iter().flat_map(|s| s.identifiers.iter());
+        let names: BTreeSet<&str> = pairs
+            .map(|(name, _)| name)
+            .filter(|name| AccountKey::is_name(name))
+            .collect();
+        let by_key = |rule: &TableErasure| {
+            let key = AccountKey {
+                target: &self.target,
+                table: &rule.table,
+            };
+            let columns: BTreeMap<String, String> = names
+                .iter()
+                .filter_map(|name| Some((key.column(name)?.to_owned(), (*name).to_owned())))
+                .collect();
+            (!columns.is_empty() && rule.is_plain_search()).then(|| TableErasure {
+                columns,
+                compare: Vec::new(),
+                ..rule.clone()
+            })
+        };
+        self.rules.iter().filter_map(by_key).collect()
+    }
+
+    /// Returns a connector that has the `added` rules too, unless there are none.
+    fn extend(&self, added: &[TableErasure]) -> Option<Box<dyn Connector>> {
+        (!added.is_empty()).then(|| (self.build)(&[&self.rules[..], added].concat()))
+    }
 }
 
 impl<B: Fn(&[TableErasure]) -> Box<dyn Connector> + Send + Sync> Connector for KeyedConnector<B> {
@@ -73,18 +110,19 @@ impl<B: Fn(&[TableErasure]) -> Box<dyn Connector> + Send + Sync> Connector for K
                 );
             }
         }
-        if by_key.is_empty() {
-            return self.inner.erase_guarded(subjects, guards);
-        }
         async move {
-            let connector = (self.build)(&[&self.rules[..], &by_key].concat());
-            match connector.erase_guarded(subjects, guards).await {
-                // The key's column has been dropped or renamed since.
-                Err(error) if error.reason == FailureReason::Missing => {
-                    self.inner.erase_guarded(subjects, guards).await
+            let selection = self.selection_rules(subjects);
+            if !by_key.is_empty() {
+                let connector = (self.build)(&[&self.rules[..], &selection, &by_key].concat());
+                match connector.erase_guarded(subjects, guards).await {
+                    // The key's column has been dropped or renamed since.
+                    Err(error) if error.reason == FailureReason::Missing => {}
+                    result => return result,
                 }
-                result => result,
             }
+            let extended = self.extend(&selection);
+            let connector = extended.as_ref().unwrap_or(&self.inner);
+            connector.erase_guarded(subjects, guards).await
         }
         .boxed()
     }
@@ -94,7 +132,12 @@ impl<B: Fn(&[TableErasure]) -> Box<dyn Connector> + Send + Sync> Connector for K
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
     ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
-        self.inner.probe(subjects, erased)
+        async move {
+            let extended = self.extend(&self.selection_rules(subjects));
+            let connector = extended.as_ref().unwrap_or(&self.inner);
+            connector.probe(subjects, erased).await
+        }
+        .boxed()
     }
 
     fn export<'a>(
@@ -102,7 +145,12 @@ impl<B: Fn(&[TableErasure]) -> Box<dyn Connector> + Send + Sync> Connector for K
         subject: Subject<'a>,
         writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
-        self.inner.export(subject, writer)
+        async move {
+            let extended = self.extend(&self.selection_rules(&[subject]));
+            let connector = extended.as_ref().unwrap_or(&self.inner);
+            connector.export(subject, writer).await
+        }
+        .boxed()
     }
 
     fn table_columns<'a>(

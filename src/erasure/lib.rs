@@ -30,6 +30,7 @@
 //! - [`cascade_export`]: plans the export of rows that only `ON DELETE CASCADE` reaches
 //! - [`cascading_deletes`]: reports when an erasure also deletes other people's rows
 //! - [`polymorphic_columns`]: detects ID columns that refer to several types of entity
+//! - [`accounts`]: finds the table of accounts, its lookups, and rules on a part of its key
 //! - [`account_search`]: finds accounts by address and by ID
 //! - [`guards`]: keeps an erasure from changing held or retained rows, or an unscanned schema
 //! - `held_rows`: finds the rows of held data subjects that only foreign keys reach
@@ -42,6 +43,7 @@
 //! connectors are in the `connectors` crate, which also explains how to write one.
 
 pub mod account_search;
+pub mod accounts;
 pub mod bisection;
 pub mod cascade_export;
 pub mod cascading_deletes;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
+use crate::accounts::check_partial_keys;
 use crate::connector::Connector;
 use crate::content_scan::find_sign_up_columns;
 use crate::coverage::merge_omissions;
@@ -151,6 +152,7 @@ fn check_schema(
         }
         None => guessed_omissions::apply(&reach, findings),
     }
+    merge_omissions(findings, check_partial_keys(&reach));
 
     // Targets are erased in any order, so another one cannot cover rows whose link this one removes.
     let siblings = BoundRules::new(schema, &context.sibling_rules(), &[], None);

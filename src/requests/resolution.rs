@@ -4,9 +4,11 @@
 //! This module defines the result, as stored in the evidence of the resolve step.
 //!
 //! - `decision`: decides which accounts and identifiers a request applies to, without I/O
+//! - `derived`: the lookup of a workflow without `spec.resolve`
 //! - `details`: the values by which staff tell accounts apart
 
 pub mod decision;
+pub mod derived;
 pub mod details;
 
 use std::collections::BTreeMap;
@@ -166,16 +168,23 @@ impl StepView {
 }
 
 impl Workflow {
+    /// Returns the target at which workers look up accounts.
+    #[must_use]
+    pub fn resolve_target(&self) -> Option<&str> {
+        let declared = self.resolve.as_ref().map(|r| r.target.as_str());
+        declared.or(self.derived_lookup.as_ref().map(|d| d.target.as_str()))
+    }
+
     /// Returns the target at which a new request is resolved, unless the request lacks the identifiers
     /// to search by. A submitted ID does not replace the lookup, because it may be mistyped.
     #[must_use]
     pub fn resolve_target_for(&self, identifiers: &Identifiers) -> Option<String> {
-        let resolution = self.resolve.as_ref()?;
-        let is_needed = resolution
-            .columns
-            .values()
-            .all(|name| identifiers.has(name));
-        is_needed.then(|| resolution.target.clone())
+        let is_given = |name: &String| identifiers.has(name);
+        let is_needed = match &self.resolve {
+            Some(resolution) => resolution.columns.values().all(is_given),
+            None => self.derived_lookup.as_ref()?.addresses.iter().any(is_given),
+        };
+        self.resolve_target().filter(|_| is_needed).map(Into::into)
     }
 }
 

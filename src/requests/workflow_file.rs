@@ -19,6 +19,7 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use crate::model::PrivacyRequestKind;
+use crate::resolution::derived::DerivedLookup;
 use domicile_api::authentication::OAuthClient;
 use domicile_api::rights_desk::RequestKind;
 use domicile_api::rights_mail::{MailHeader, MailSpec, SendGridSpec};
@@ -88,6 +89,9 @@ pub struct Workflow {
     pub remote_targets: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolve: Option<Resolution>,
+    /// Set only without `resolve`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub derived_lookup: Option<DerivedLookup>,
     /// The targets whose store is a restore of the resolving target's, or its source. Any of them may be
     /// the one that the application uses, so lookups run in all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

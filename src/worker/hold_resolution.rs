@@ -7,8 +7,10 @@
 use std::time::Duration;
 
 use domicile_api::rights_targets::Resolution;
-use domicile_connectors::{FailureReason, TargetError};
+use domicile_connectors::{FailureReason, SubjectResults, TargetError};
+use domicile_ledger::legal_holds::UnresolvedHold;
 use domicile_requests::model::Identifiers;
+use domicile_requests::resolution::derived::AccountKey;
 use domicile_requests::resolution::{AccountSearch, FoundAccounts, account_key, share_value};
 use tracing::warn;
 
@@ -33,9 +35,6 @@ pub async fn resolve_holds(resolver: &OperationExecutor) -> Duration {
 }
 
 async fn look_up(resolver: &OperationExecutor) -> anyhow::Result<()> {
-    let Some(resolution) = &resolver.workflow.resolve else {
-        return Ok(());
-    };
     let (ledger, keys) = (&resolver.context.ledger, &resolver.context.keys);
     let mut holds = ledger.unresolved_holds(keys).await?;
     if holds.is_empty() {
@@ -44,17 +43,43 @@ async fn look_up(resolver: &OperationExecutor) -> anyhow::Result<()> {
     // Erasures wait for the new holds, so no repeated lookup may delay those.
     let are_new = holds.iter().any(|hold| hold.is_new);
     holds.retain(|hold| hold.is_new == are_new);
-    let searches = Vec::from_iter(
-        holds
-            .iter()
-            .map(|hold| search_for(resolution, &hold.spellings)),
-    );
+    let mut added = vec![Ok(Identifiers::default()); holds.len()];
+    for resolution in &resolver.read_lookups().await? {
+        let found = find_identifiers(resolver, resolution, &holds, are_new).await?;
+        for (added, found) in added.iter_mut().zip(found) {
+            match (added, found) {
+                (Ok(added), Ok(found)) => added.merge(&found),
+                (added, Err(error)) => *added = Err(error),
+                (Err(_), Ok(_)) => {}
+            }
+        }
+    }
+    let (mut results, mut outcome) = (Vec::new(), Ok(()));
+    for (hold, added) in holds.into_iter().zip(added) {
+        match added {
+            Ok(added) => results.push((hold, added)),
+            Err(error) => outcome = Err(anyhow::anyhow!("hold {}: {error}", hold.id())),
+        }
+    }
+    ledger.resolve_holds(keys, &results).await?;
+    outcome
+}
+
+/// Returns the identifiers that one lookup adds to each hold.
+async fn find_identifiers(
+    resolver: &OperationExecutor,
+    resolution: &Resolution,
+    holds: &[UnresolvedHold],
+    are_new: bool,
+) -> anyhow::Result<SubjectResults<Identifiers>> {
+    let (ledger, keys) = (&resolver.context.ledger, &resolver.context.keys);
+    let searches = holds.iter().map(|h| search_for(resolution, &h.spellings));
     let found = if resolution.table.is_some() {
         search_accounts(
             (&*resolver.connector, &resolver.copies),
             resolution,
             &[],
-            searches,
+            searches.collect(),
             |_| !are_new,
         )
         .await?
@@ -62,11 +87,11 @@ async fn look_up(resolver: &OperationExecutor) -> anyhow::Result<()> {
         // A webhook could fail for one address indefinitely, and so suspend all erasures.
         vec![Ok(FoundAccounts::default()); holds.len()]
     };
-    let (mut results, mut outcome) = (Vec::new(), Ok(()));
-    for (hold, found) in holds.into_iter().zip(found) {
+    let mut results = Vec::new();
+    for (hold, found) in holds.iter().zip(found) {
         let mut found = match found {
             Err(error) if hold.is_new && error.reason != FailureReason::Identifier => {
-                outcome = Err(anyhow::anyhow!("hold {}: {error}", hold.id()));
+                results.push(Err(error));
                 continue;
             }
             // No rule could match the value, or the next repeat tries again.
@@ -74,16 +99,16 @@ async fn look_up(resolver: &OperationExecutor) -> anyhow::Result<()> {
         };
         if hold.is_new && found.matches.is_empty() {
             // A deletion may have erased the account, but not yet all data under its ID.
-            let deletions = ledger.held_deletions(keys, &hold).await?;
+            let deletions = ledger.held_deletions(keys, hold).await?;
             found
                 .matches
                 .extend(deletions.iter().map(|d| account_key(resolution, d)));
         }
         let added = missing_identifiers(resolution, &hold.spellings, &found, hold.is_new);
-        results.push((hold, added));
+        // A request with such a key also has the address, by which the hold matches it.
+        results.push(Ok(added.only(|name| !AccountKey::is_name(name))));
     }
-    ledger.resolve_holds(keys, &results).await?;
-    outcome
+    Ok(results)
 }
 
 fn search_for(resolution: &Resolution, held: &Identifiers) -> AccountSearch {

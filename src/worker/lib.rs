@@ -26,7 +26,8 @@
 //! accesses another region's targets, does not need the Kubernetes API server, and never reads the
 //! wall clock.
 
-pub mod backoff;
+pub mod account_lookups;
+mod backoff;
 pub mod batch_size;
 pub mod batch_stats;
 pub mod bisection;
@@ -49,7 +50,7 @@ pub mod maintenance;
 pub mod metrics;
 pub mod polling;
 pub mod renewal;
-pub mod resolution;
+mod resolution;
 pub mod results;
 pub mod rule_check;
 mod scan_gate;
@@ -346,7 +347,7 @@ impl Worker {
         active.stop_operations.cancel();
         active.stop_operations = active.stop.child_token();
         let workflow = Arc::new(active.workflow.clone());
-        let resolve_target = workflow.resolve.as_ref().map(|r| r.target.as_str());
+        let resolve_target = workflow.resolve_target();
         for (target, _) in active.running.values() {
             for operation in TargetCapabilities::new(target, resolve_target).operations {
                 if matches!(operation, Operation::Erase | Operation::Export) {
@@ -365,6 +366,7 @@ impl Worker {
                     copies: copies
                         .map(|(copy, _)| self.new_connector(&workflow.name, copy))
                         .collect(),
+                    lookups: account_lookups::AccountLookups::default(),
                     notifier: active.ledger.work_notifier(),
                     holds_due_at: BootInstant::now(),
                 };

@@ -118,7 +118,7 @@ async fn publish_workflow(ledger: &Ledger, workflow: &Workflow) -> Result<(), Le
     let revision = workflow.revision;
     // First, because steps are claimed and requests can close as soon as the ledger knows the targets.
     ledger.track_responses(revision, workflow.has_desk).await?;
-    let resolve_target = workflow.resolve.as_ref().map(|r| r.target.as_str());
+    let resolve_target = workflow.resolve_target();
     ledger
         .publish_targets_with(revision, &workflow.targets, resolve_target)
         .await?;

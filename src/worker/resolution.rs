@@ -1,50 +1,94 @@
-//! Executes a batch of resolve steps: looks up the data subjects' accounts at the target of
-//! `spec.resolve`, and records them in the ledger.
+//! Executes a batch of resolve steps: looks up the data subjects' accounts, and records them in the ledger.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::executors::operation::OperationExecutor;
 use domicile_api::rights_targets::{NoAccountAction, Resolution, TableErasure};
 use domicile_connectors::{AccountTable, Connector, FailureReason, SubjectResults, TargetError};
-use domicile_ledger::encryption::Keyring;
-use domicile_ledger::{ClaimedStep, Ledger, retry_while_unavailable};
+use domicile_ledger::{ClaimedStep, retry_while_unavailable};
 use domicile_requests::evidence::Evidence;
 use domicile_requests::model::PrivacyRequestKind;
 use domicile_requests::resolution::{AccountSearch, FoundAccounts};
-use domicile_requests::workflow_file::{Target, Workflow};
 
 /// A backstop. While the ledger is unavailable, the lease expires first and cancels the batch.
 const LEDGER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns a result for each step. The caller records only the failures in the ledger. `copies` are those
-/// of [`Workflow::resolve_copies`] that this worker may reach.
+/// Returns a result for each step. The caller records only the failures in the ledger.
 pub async fn resolve_batch(
-    ledger: &Ledger,
-    keys: &Keyring,
-    (connector, copies): (&dyn Connector, &[Box<dyn Connector>]),
-    workflow: &Workflow,
+    resolver: &OperationExecutor,
     steps: &[&ClaimedStep],
 ) -> Result<SubjectResults<Evidence>, TargetError> {
-    let resolution = workflow.resolve.clone();
-    let mut resolution =
-        resolution.ok_or_else(|| failure("the workflow no longer has spec.resolve"))?;
-    if copies.len() < workflow.resolve_copies.len() {
-        resolution.if_no_account = Some(NoAccountAction::Review);
-    }
-    let resolution = &resolution;
+    let (ledger, keys) = (&resolver.context.ledger, &resolver.context.keys);
+    let lookups = resolver.read_lookups().await?;
     let searches = retry_while_unavailable(LEDGER_TIMEOUT, || ledger.account_searches(keys, steps));
     let searches = searches.await.map_err(failure)?;
-    let resolver = workflow
-        .targets
-        .iter()
-        .find(|t| t.name == resolution.target);
-    let rules = resolver.map_or(&[][..], Target::table_rules);
+    // A request has only some of the addresses for which there are derived lookups.
+    let mut groups: BTreeMap<Vec<bool>, Vec<_>> = BTreeMap::new();
+    for (index, (step, search)) in steps.iter().zip(searches).enumerate() {
+        let applies = |lookup: &Resolution| {
+            resolver.workflow.resolve.is_some()
+                || lookup.columns.values().all(|n| search.submitted.has(n))
+        };
+        let group = groups.entry(lookups.iter().map(applies).collect());
+        group.or_default().push((index, (*step, search)));
+    }
+    let mut results = BTreeMap::new();
+    for (applies, group) in groups {
+        let applicable = lookups.iter().zip(applies).filter(|(_, applies)| *applies);
+        let applicable: Vec<&Resolution> = applicable.map(|(lookup, _)| lookup).collect();
+        let (indexes, (steps, searches)): (Vec<usize>, (Vec<_>, Vec<_>)) =
+            group.into_iter().unzip();
+        let resolved = resolve_group(resolver, &applicable, &steps, &searches).await?;
+        results.extend(indexes.into_iter().zip(resolved));
+    }
+    Ok(results.into_values().collect())
+}
+
+/// Returns a resolution with the addresses of all `lookups`, by which the ledger decides about their results.
+fn combine(resolver: &OperationExecutor, lookups: &[&Resolution]) -> Resolution {
+    let workflow = &resolver.workflow;
+    let Some(first) = lookups.first() else {
+        let addresses = workflow.derived_lookup.iter().flat_map(|d| &d.addresses);
+        return Resolution {
+            target: resolver.context.target.name.clone(),
+            columns: addresses.map(|name| (name.clone(), name.clone())).collect(),
+            ..Resolution::default()
+        };
+    };
+    let lacks_copy = resolver.copies.len() < workflow.resolve_copies.len();
+    Resolution {
+        columns: lookups.iter().flat_map(|l| l.columns.clone()).collect(),
+        if_no_account: lacks_copy
+            .then_some(NoAccountAction::Review)
+            .or(first.if_no_account),
+        ..(*first).clone()
+    }
+}
+
+/// Resolves steps to which the same `lookups` apply. An account that any of them finds is a candidate.
+async fn resolve_group(
+    resolver: &OperationExecutor,
+    lookups: &[&Resolution],
+    steps: &[&ClaimedStep],
+    searches: &[AccountSearch],
+) -> Result<SubjectResults<Evidence>, TargetError> {
+    let (ledger, keys) = (&resolver.context.ledger, &resolver.context.keys);
+    let (connector, copies) = (&*resolver.connector, &resolver.copies[..]);
+    let workflow = &resolver.workflow;
+    let resolution = &combine(resolver, lookups);
+    let rules = resolver.context.target.table_rules();
     let is_opt_out = |index: usize| {
         steps
             .get(index)
             .is_some_and(|step| step.kind == PrivacyRequestKind::OptOut)
     };
-    let mut matches =
-        search_accounts((connector, copies), resolution, rules, searches, is_opt_out).await?;
+    let mut matches = vec![Ok(FoundAccounts::default()); steps.len()];
+    for lookup in lookups {
+        let searches = searches.to_vec();
+        let found = search_accounts((connector, copies), lookup, rules, searches, is_opt_out);
+        merge_matches(&mut matches, found.await?, resolution);
+    }
     let mut sources = vec![connector];
     for copy in copies {
         sources.push(&**copy);
@@ -106,13 +150,7 @@ pub async fn search_accounts(
                 .search(&searches)
                 .await;
             let in_copy = in_copy.map_err(|error| outage = Some(error.detail));
-            for (found, in_copy) in results.iter_mut().zip(in_copy.unwrap_or_default()) {
-                match (found, in_copy) {
-                    (Ok(found), Ok(in_copy)) => found.merge(in_copy, resolution),
-                    (found, Err(error)) => *found = Err(error),
-                    (Err(_), Ok(_)) => {}
-                }
-            }
+            merge_matches(&mut results, in_copy.unwrap_or_default(), resolution);
         }
         if let Some(cause) = outage {
             let message =
@@ -132,6 +170,20 @@ pub async fn search_accounts(
         }
     }
     Ok(results)
+}
+
+fn merge_matches(
+    results: &mut SubjectResults<FoundAccounts>,
+    added: SubjectResults<FoundAccounts>,
+    resolution: &Resolution,
+) {
+    for (found, added) in results.iter_mut().zip(added) {
+        match (found, added) {
+            (Ok(found), Ok(added)) => found.merge(added, resolution),
+            (found, Err(error)) => *found = Err(error),
+            (Err(_), Ok(_)) => {}
+        }
+    }
 }
 
 fn failure(cause: impl std::fmt::Display) -> TargetError {

@@ -271,12 +271,7 @@ impl RuleChecker {
             )
         };
         let name = &self.target.name;
-        let resolves = self
-            .workflow
-            .borrow()
-            .resolve
-            .as_ref()
-            .is_some_and(|r| r.target == *name);
+        let resolves = self.workflow.borrow().resolve_target() == Some(name);
         let result = self
             .ledger
             .report_system(name, &source, &identity, resolves)

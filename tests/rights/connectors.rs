@@ -31,6 +31,7 @@ mod opensearch_indices;
 mod opensearch_login;
 mod opensearch_responses;
 mod opt_outs;
+mod other_subjects;
 pub mod postgres;
 mod postgres_clear_columns;
 mod postgres_coverage_scan;

@@ -21,6 +21,7 @@ mod faults;
 mod fixture;
 mod logs;
 mod multi_cluster;
+mod one_account;
 mod operations;
 mod relay;
 mod scaling;

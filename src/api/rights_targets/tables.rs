@@ -129,6 +129,14 @@ pub struct TableErasure {
 }
 
 impl TableErasure {
+    /// Returns whether the rule selects rows only by comparing whole columns with identifiers.
+    #[must_use]
+    pub fn is_plain_search(&self) -> bool {
+        !self.columns.is_empty()
+            && self.json_path.is_none()
+            && self.joined_tables().next().is_none()
+    }
+
     /// Returns the tables that `follow` and `referencedBy` name.
     pub fn joined_tables(&self) -> impl Iterator<Item = &String> {
         self.follow.values().chain(self.referenced_by.values())

@@ -26,6 +26,7 @@ use domicile_coordination::workflow::{
     self as records, MergedWorkflow, RevisionBounds, WorkflowDeclaration,
 };
 use domicile_requests::operations::TargetCapabilities;
+use domicile_requests::resolution::derived::DerivedLookup;
 use domicile_requests::workflow_file::Target;
 
 /// The last known state of the other clusters.
@@ -121,7 +122,9 @@ pub async fn publish(
     let definitions: Vec<Target> = targets()
         .filter_map(|t| serde_json::from_value(t.definition.clone()).ok())
         .collect();
-    let resolve_target = merged.resolution().map(|r| r.target.as_str());
+    let derived = DerivedLookup::for_targets(&definitions);
+    let declared = merged.resolution().map(|r| r.target.as_str());
+    let resolve_target = declared.or(derived.as_ref().map(|d| d.target.as_str()));
     let capabilities = json!(TargetCapabilities::by_name(&definitions, resolve_target));
     let params: [&(dyn ToSql + Sync); 8] = [
         &merged.revision,

@@ -371,7 +371,7 @@ pub(super) fn connections_per_worker(workflow: &RightsWorkflow) -> u32 {
             .and_then(|p| p.store_ref.as_ref());
         store.is_some_and(|store| store.name == *ledger)
     });
-    let resolve_target = workflow.spec.resolve.as_ref().map(|r| &r.target);
+    let resolve_target = super::store_copies::resolve_target(&workflow.spec);
     let to_targets = colocated_targets.map(|target| {
         let has_opt_outs = target
             .postgresql
@@ -386,7 +386,7 @@ pub(super) fn connections_per_worker(workflow: &RightsWorkflow) -> u32 {
         CONNECTIONS_PER_TARGET
             + 2 * u32::from(has_opt_outs)
             + u32::from(has_retention)
-            + u32::from(resolve_target == Some(&target.name))
+            + u32::from(resolve_target.as_ref() == Some(&target.name))
     });
     // A worker that resolves identities also sends notifications.
     LEDGER_CONNECTIONS + u32::from(resolve_target.is_some()) + to_targets.sum::<u32>()

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use super::observe::ObservedState;
 use super::referenced_secrets::UrlDatabase;
 use super::rule_checks::check_rules;
-use super::store_copies::resolve_copies;
+use super::store_copies::{derived_lookup, resolve_copies};
 use super::store_residency;
 use crate::common::effective_policy::{PolicyUsage, Problem};
 use crate::common::store_database::store_database;
@@ -317,6 +317,7 @@ fn resolve_config(
                 cluster: None,
                 remote_targets: Vec::new(),
                 resolve: spec.resolve.clone(),
+                derived_lookup: derived_lookup(spec),
                 resolve_copies,
                 mail: spec.mail.as_ref().map(workflow_file::Mail::from),
                 portal: spec.portal.as_ref().map(Into::into),

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
+use super::derived::AccountKey;
 use super::{FoundAccounts, MAX_ACCOUNTS, ResolutionSummary, account_key, share_value};
 use crate::identifier_variants::{fold, normalize};
 use crate::model::{Identifiers, PrivacyRequestKind};
@@ -200,7 +201,11 @@ impl Lookup<'_> {
     }
 
     fn key(&self, account: &Identifiers) -> Identifiers {
-        account_key(self.resolution, account)
+        match self.resolution.yields.is_empty() {
+            // The rules no longer show a lookup, but the earlier candidates are still distinct.
+            true => account.clone(),
+            false => account_key(self.resolution, account),
+        }
     }
 
     fn contains(&self, accounts: &[Identifiers], account: &Identifiers) -> bool {
@@ -277,11 +282,14 @@ impl Lookup<'_> {
             values.len() > 1 && self.resolution.yields.contains_key(*name)
                 || self.submitted.values(name).len() > 1
         };
-        let mut rules = self.targets.iter().flat_map(|target| match target.system {
+        let rules = self.targets.iter().flat_map(|target| match target.system {
             // A service or a vendor may combine any of the identifiers that it receives.
             System::Webhook(_) | System::Manual(_) => vec![self.rules_of(target).concat()],
             _ => self.rules_of(target),
         });
+        let key = self.resolution.yields.keys();
+        let key = key.filter(|name| AccountKey::is_name(name) && !self.applies_to_all());
+        let mut rules = rules.chain([key.cloned().collect()]);
         accounts.len() < 2
             || accounts.len() < MAX_ACCOUNTS
                 && rules.all(|names| names.iter().filter(varies).count() < 2)
@@ -297,7 +305,8 @@ impl Lookup<'_> {
         );
         let contradictory = decision.summary.contradictory;
         let identifiers = &mut decision.identifiers;
-        for name in self.resolution.yields.keys() {
+        let is_declared = |name: &str| !AccountKey::is_name(name);
+        for name in self.resolution.yields.keys().filter(|n| is_declared(n)) {
             // If the caller named an account that was not found, its other identifiers may exist.
             if contradictory
                 || !self.submitted.has(name) && (!selected.is_empty() || !self.names_account())
@@ -306,7 +315,7 @@ impl Lookup<'_> {
             }
         }
         for account in &selected {
-            identifiers.merge(&self.key(account));
+            identifiers.merge(&self.key(account).only(is_declared));
         }
         let had_address = |account: &&Identifiers| {
             !contradictory
@@ -325,8 +334,12 @@ impl Lookup<'_> {
             !self.applies_to_all() && holders.any(|a| !self.contains(&selected, a));
         if decision.is_shared {
             decision.summary.shared_identifiers = self.hide_shared(identifiers);
+            // Only these keys lead to the accounts now, unless a rule searches by an ID.
+            for account in &selected {
+                identifiers.merge(&account.only(AccountKey::is_name));
+            }
         } else {
-            identifiers.merge(&self.stored_spellings(&selected));
+            identifiers.merge(&self.stored_spellings(&selected).only(is_declared));
         }
         if let [account] = &selected[..] {
             let addresses = self.own_addresses(account);
@@ -336,9 +349,15 @@ impl Lookup<'_> {
                 candidate.merge(&addresses);
             }
         }
+        let searches_by_key = self.kind != PrivacyRequestKind::OptOut
+            && identifiers
+                .iter()
+                .any(|(name, _)| AccountKey::is_name(name));
         let unresolved = self.targets.iter().filter(|target| {
             let rules = self.rules_of(target);
+            let has_key = searches_by_key && target.name == self.resolution.target;
             !rules.is_empty()
+                && !has_key
                 && rules
                     .iter()
                     .all(|names| names.iter().any(|n| identifiers.is_waived(n)))

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use super::operation_batch::BatchResult;
+use crate::account_lookups::AccountLookups;
 use crate::batch_size::CallsOutcome;
 use crate::breaker::BreakerFault;
 use crate::clock::BootInstant;
@@ -16,17 +17,18 @@ use crate::lease::LocalLease;
 use crate::results::{StepReport, build_step_report, claimed_at};
 use crate::step_loop::{Executor, LoopContext, LoopState};
 use crate::step_outcome::{StepOutcome, estimate_database_time};
-use domicile_connectors::{Connector, FailureReason};
+use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::{AttemptResult, ClaimedBatch, WorkNotifier};
 use domicile_requests::operations::Operation;
-use domicile_requests::workflow_file::Workflow;
+use domicile_requests::workflow_file::{Resolution, Workflow};
 
 pub struct OperationExecutor {
     pub context: Arc<LoopContext>,
     pub workflow: Arc<Workflow>,
     pub connector: Box<dyn Connector>,
-    /// See [`resolve_batch`](crate::resolution::resolve_batch).
+    /// Those of [`Workflow::resolve_copies`] that this worker may reach.
     pub copies: Vec<Box<dyn Connector>>,
+    pub lookups: AccountLookups,
     /// Announces the steps that a resolution has released to all workers and to the autoscaler.
     pub notifier: WorkNotifier,
     /// When the executor of resolutions next looks up the accounts of legal holds.
@@ -93,6 +95,11 @@ impl Executor for OperationExecutor {
 }
 
 impl OperationExecutor {
+    pub async fn read_lookups(&self) -> Result<Vec<Resolution>, TargetError> {
+        let target = &self.context.target;
+        Box::pin(self.lookups.read(&self.workflow, target, &*self.connector)).await
+    }
+
     /// Updates the circuit breaker, the batch size and the statistics.
     fn record_batch(&self, state: &mut LoopState, batch: &BatchResult<'_>, elapsed: Duration) {
         let (operation, metrics) = (self.context.operation, self.context.metrics());

@@ -168,14 +168,7 @@ impl OperationExecutor {
         let results = match self.context.operation {
             Operation::Resolve => {
                 let steps: Vec<_> = steps.iter().map(|s| s.claim).collect();
-                resolve_batch(
-                    &self.context.ledger,
-                    &self.context.keys,
-                    (&*self.connector, &self.copies),
-                    &self.workflow,
-                    &steps,
-                )
-                .await?
+                Box::pin(resolve_batch(self, &steps)).await?
             }
             Operation::OptOut => {
                 let identifiers = Vec::from_iter(steps.iter().map(|step| {

@@ -189,8 +189,9 @@ async fn request_closes_only_after_data_is_erased() -> Result<()> {
         "parcel",
         "a table without a rule must be left unchanged"
     );
+    // The first step is the lookup of the account.
     assert_eq!(
-        closed["steps"][0]["outcome"], "bounded",
+        closed["steps"][1]["outcome"], "bounded",
         "erased rows remain in the data files for a time"
     );
 
@@ -238,7 +239,8 @@ async fn request_closes_only_after_data_is_erased() -> Result<()> {
     post_ok(&mut client, &format!("/v1/requests/{id}/approve"), None).await?;
     let only_archive_pending = |r: &Value| {
         let steps = r["steps"].as_array().into_iter().flatten();
-        let done = steps.clone().filter(|s| s["state"] == "done").count();
+        let erasures = steps.clone().filter(|s| s["operation"] != "resolve");
+        let done = erasures.filter(|s| s["state"] == "done").count();
         done == 2 && steps.clone().any(|s| s["target"] == "archive")
     };
     wait_for_request(&mut client, &id, only_archive_pending).await?;

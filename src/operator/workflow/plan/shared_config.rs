@@ -17,6 +17,7 @@ use domicile_api::rights_targets::Target;
 use domicile_coordination::workflow::{
     self as records, DeclaredTarget, MergedWorkflow, RevisionBounds, WorkflowDeclaration,
 };
+use domicile_requests::resolution::derived::DerivedLookup;
 use domicile_requests::workflow_file;
 use domicile_requests::workflow_file::{System, Workflow};
 
@@ -172,6 +173,8 @@ fn apply_merged(
         closed_requests_months: merged.closed_requests_months,
         has_desk: merged.has_desk,
         resolve: resolve.cloned(),
+        derived_lookup: DerivedLookup::for_targets(&config.targets)
+            .filter(|_| merged.resolution().is_none()),
         ..config
     })
 }

@@ -205,6 +205,26 @@ fn opt_out_may_not_overwrite_a_column_that_selects_rows() {
 }
 
 #[test]
+fn rule_by_an_address_gets_a_lookup_without_spec_resolve() {
+    let mut cluster = sample_cluster();
+    cluster.settle();
+    assert_eq!(workflow_config(&cluster).resolve_target(), None);
+    cluster.update_workflow(|workflow| {
+        workflow.spec.identifiers.push("login".to_owned());
+        let rule = json!({"table": "customer", "where": {"name": "login"}});
+        let postgres = workflow.spec.targets[0].postgresql.as_mut().unwrap();
+        postgres.erase.push(from_value(rule).unwrap());
+    });
+    cluster.settle();
+    assert_eq!(cluster.condition(READY).0, "True");
+    let config = workflow_config(&cluster);
+    for (name, expected) in [("login", Some("accounts")), ("id", None)] {
+        let identifiers = from_value(json!({name: "a"})).unwrap();
+        assert_eq!(config.resolve_target_for(&identifiers).as_deref(), expected);
+    }
+}
+
+#[test]
 fn autoscaler_counts_the_connections_of_each_operation() {
     let count = |cluster: FakeCluster| connections_per_worker(&cluster.observed.workflow);
     assert_eq!(

@@ -1,0 +1,190 @@
+//! Tests on PostgreSQL and MariaDB that an erasure reaches no other data subject through a cascade or a part of
+//! a key, and the account lookups that rules and keys show.
+
+use domicile::connectors::FailureReason;
+use domicile::erasure::accounts::derive_lookups;
+use domicile::erasure::guards::ErasureGuards;
+use domicile::requests::resolution::derived::{AccountKey, DerivedLookup};
+use serde_json::{Value, json};
+
+use super::sql_fixture::SqlFixture;
+use super::suite::{as_subjects, erase_ok, export_ok, identifiers};
+
+const BY_ID: &str = "{table: customer, where: {id: customerId}}";
+
+/// Returns a table with the columns `buyer` and `seller`, which refer to customers with these actions.
+fn trades(name: &str, buyer: &str, seller: &str) -> String {
+    format!(
+        "CREATE TABLE {name} (id int PRIMARY KEY, buyer int, seller int, \
+           FOREIGN KEY (buyer) REFERENCES customer (id) ON DELETE {buyer}, \
+           FOREIGN KEY (seller) REFERENCES customer (id) ON DELETE {seller})"
+    )
+}
+
+/// Erases one customer while customer 1 is held, and returns the reason and the text of a failure.
+async fn erase_beside_hold(
+    fixture: &SqlFixture,
+    rules: &str,
+    id: &str,
+) -> Result<(), (FailureReason, String)> {
+    let connector = fixture.connector(&fixture.target(rules).0);
+    let guards = ErasureGuards {
+        held: &[identifiers(&[("customerId", "1")])],
+        ..ErasureGuards::default()
+    };
+    let subjects = [identifiers(&[("customerId", id)])];
+    let results = connector
+        .erase_guarded(&as_subjects(&subjects), guards)
+        .await;
+    let result = results.and_then(|mut results| results.remove(0));
+    result.map(drop).map_err(|e| (e.reason, e.detail))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hold_protects_rows_that_foreign_keys_would_delete_or_unlink() {
+    let schema = format!(
+        "CREATE TABLE customer (id int PRIMARY KEY, referrer int, FOREIGN KEY (referrer) REFERENCES customer (id) ON DELETE SET NULL); \
+         {}; {}; {}; {}; {}; \
+         CREATE TABLE cart (id int PRIMARY KEY, owner int, FOREIGN KEY (owner) REFERENCES customer (id) ON DELETE CASCADE); \
+         CREATE TABLE gift (cart int, giver int, FOREIGN KEY (cart) REFERENCES cart (id) ON DELETE CASCADE, \
+           FOREIGN KEY (giver) REFERENCES customer (id) ON DELETE CASCADE); \
+         INSERT INTO customer (id) VALUES (2), (3), (4), (5), (6), (7), (8), (9), (10); INSERT INTO customer VALUES (1, 8); \
+         INSERT INTO orders VALUES (1, 1, 2), (2, 9, 10); INSERT INTO bid VALUES (1, 1, 3); INSERT INTO offer VALUES (1, 1, 4); \
+         INSERT INTO rating VALUES (1, 1, 5); INSERT INTO listed VALUES (1, 1, 6); \
+         INSERT INTO cart VALUES (1, 1); INSERT INTO gift VALUES (1, 7)",
+        trades("orders", "CASCADE", "CASCADE"),
+        trades("bid", "CASCADE", "SET NULL"),
+        trades("offer", "SET NULL", "CASCADE"),
+        trades("rating", "SET NULL", "SET NULL"),
+        trades("listed", "CASCADE", "CASCADE"),
+    );
+    let rules = &format!("erase: [{BY_ID}, {{table: listed, where: {{seller: customerId}}}}]");
+    for fixture in SqlFixture::both(&schema).await {
+        let tables = [
+            "orders", "bid", "offer", "rating", "listed", "gift", "customer",
+        ];
+        for (id, table) in (2..).zip(tables) {
+            let result = erase_beside_hold(&fixture, rules, &id.to_string()).await;
+            let (reason, detail) = result.expect_err(table);
+            assert_eq!(reason, FailureReason::LegalHold, "{detail}");
+            assert!(detail.contains(&format!("rows of {table} ")), "{detail}");
+        }
+        erase_beside_hold(&fixture, rules, "10").await.unwrap();
+        let orders = "SELECT CONCAT(sum(id), '') FROM orders";
+        assert_eq!(fixture.query_value(orders).await, "1");
+
+        if let SqlFixture::PostgreSql(_) = fixture {
+            let hide = "ALTER TABLE rating ENABLE ROW LEVEL SECURITY";
+            fixture.execute(hide).await;
+            let (_, detail) = erase_beside_hold(&fixture, rules, "9").await.unwrap_err();
+            assert!(detail.contains("may protect rows of rating"), "{detail}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cascade_into_shared_rows_blocks_until_a_rule_or_the_map_decides() {
+    let schema = format!(
+        "CREATE TABLE customer (id int PRIMARY KEY); {}",
+        trades("orders", "CASCADE", "CASCADE")
+    );
+    let unlink = ", {table: orders, follow: {seller: customer}, clearColumns: [seller]}";
+    let declare = "{table: orders, columns: [buyer], subjectData: None}";
+    for fixture in SqlFixture::both(&schema).await {
+        for (rule, entry, expected) in [
+            ("", "", "orders.buyer! orders.seller!"),
+            (
+                "",
+                "{table: orders, subjectData: None}",
+                "orders.buyer! orders.seller!",
+            ),
+            ("", declare, "orders.seller!"),
+            (unlink, declare, ""),
+        ] {
+            let rules = format!("{{erase: [{BY_ID}{rule}], dataMap: [{entry}]}}");
+            assert_eq!(fixture.findings(&rules).await, expected, "{rules}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rule_on_a_part_of_an_accounts_key_blocks_erasures() {
+    let schema = "CREATE TABLE customer (tenant_id int, id int, PRIMARY KEY (tenant_id, id)); \
+        CREATE TABLE orders (tenant_id int, customer_id int, n int, PRIMARY KEY (tenant_id, customer_id, n)); \
+        CREATE TABLE account (id int, created_at date, PRIMARY KEY (id, created_at)); \
+        CREATE TABLE account_history (id int, revision int, PRIMARY KEY (id, revision)); \
+        CREATE TABLE login (account_id int, n int, PRIMARY KEY (account_id, n))";
+    let whole = "{table: customer, where: {tenant_id: tenantId, id: customerId}}";
+    for fixture in SqlFixture::both(schema).await {
+        for (rules, expected) in [
+            (BY_ID.to_owned(), "partial key of customer"),
+            ("{table: customer, where: {id: customerId}, only: {tenant_id: '1'}}".into(), ""),
+            (format!("{whole}, {{table: orders, where: {{customer_id: customerId}}}}"), "partial key of orders"),
+            (format!("{whole}, {{table: orders, where: {{tenant_id: tenantId, customer_id: customerId}}}}"), ""),
+            (
+                "{table: account_history, where: {id: accountId}}, {table: account, where: {id: accountId}}, \
+                 {table: login, where: {account_id: accountId}}".into(),
+                "",
+            ),
+        ] {
+            // No declaration of the column or of the table hides the omission.
+            let map = "[{table: '*', subjectData: None}, {table: customer, columns: [id], subjectData: None}]";
+            let findings = fixture.findings(&format!("{{erase: [{rules}], dataMap: {map}}}")).await;
+            let partial = findings.find("partial key").map(|at| &findings[at..]);
+            let name = partial.and_then(|rest| rest.split_once('!'));
+            assert_eq!(name.map_or("", |(name, _)| name), expected, "{findings}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lookups_are_derived_for_the_table_of_accounts_only() {
+    let schema = "CREATE TABLE customer (id int PRIMARY KEY, email varchar(40)); \
+        CREATE TABLE newsletter (id int PRIMARY KEY, customer_id int, email varchar(40)); \
+        INSERT INTO customer VALUES (3, 'family@mail.example'), (4, 'family@mail.example')";
+    let by_email = |table| format!("{{table: {table}, where: {{email: email}}}}");
+    let in_customers = |id: &str| json!([["customer", {"email": "email"}, {id: "id"}]]);
+    let key = AccountKey {
+        target: "shop",
+        table: "customer",
+    };
+    let key = key.name("id");
+    for fixture in SqlFixture::both(schema).await {
+        for (rules, expected) in [
+            (
+                format!("{BY_ID}, {}", by_email("customer")),
+                in_customers("customerId"),
+            ),
+            (
+                format!("{BY_ID}, {}", by_email("newsletter")),
+                in_customers("customerId"),
+            ),
+            (by_email("customer"), in_customers(&key)),
+            (
+                format!(
+                    "{}, {{table: newsletter, where: {{customer_id: customerId}}}}",
+                    by_email("newsletter")
+                ),
+                json!([]),
+            ),
+        ] {
+            let (target, _) = fixture.target(&format!("erase: [{rules}]"));
+            let derived = DerivedLookup::for_targets(std::slice::from_ref(&target)).unwrap();
+            let schema = fixture.connector(&target).read_schema().await.unwrap();
+            let lookups = derive_lookups(&schema, target.table_rules(), &derived).unwrap();
+            let lookups = lookups
+                .iter()
+                .map(|l| json!([l.table, l.columns, l.yields]));
+            assert_eq!(lookups.collect::<Value>(), expected, "{rules}");
+        }
+
+        // These are the identifiers of a request after staff have selected customer 4.
+        let selected = [serde_json::from_value(json!({"email": [], &key: "4"})).unwrap()];
+        let (target, _) = fixture.target(&format!("erase: [{}]", by_email("customer")));
+        let connector = fixture.connector(&target);
+        assert_eq!(export_ok(&*connector, &selected[0]).await.1.len(), 1);
+        erase_ok(&*connector, &selected).await;
+        let remaining = "SELECT CONCAT(sum(id), '') FROM customer";
+        assert_eq!(fixture.query_value(remaining).await, "3");
+    }
+}
