@@ -40,8 +40,8 @@ pub fn decrypt_identifiers(
 pub fn decryption_failure(step: &ClaimedStep, error: &CryptoError) -> TargetError {
     warn!(request = %step.step.request, error = %error, "failed to read the request's identifiers");
     let message = format!("failed to read the request's identifiers: {error}");
-    // Not `Identifier`: `gateway.supersede` permanently cancels steps that failed for that reason,
-    // but a missing key may be restored.
+    // Not `Identifier`: the action `supersede` permanently cancels steps that failed for that
+    // reason, but a missing key may be restored.
     TargetError::new(FailureReason::Refused, message)
 }
 

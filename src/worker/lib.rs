@@ -475,8 +475,7 @@ impl Worker {
         let checker = RuleChecker {
             target: target.clone(),
             workflow: active.workflow_tx.subscribe(),
-            // Operators of earlier releases set no revision.
-            rules_digest: (active.workflow.revision > 0).then(|| context.rules_digest.clone()),
+            rules_digest: context.rules_digest.clone(),
             region: context.region.clone(),
             credentials_dir: self.args.targets.join(&target.name),
             ledger: active.ledger.clone(),

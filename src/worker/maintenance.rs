@@ -88,10 +88,9 @@ pub async fn resume_held_requests(ledger: &Ledger) {
 async fn publish_workflow_loop(ledger: &Ledger, mut workflow: watch::Receiver<Workflow>) {
     loop {
         let current = workflow.borrow_and_update().clone();
-        // An operator from an earlier release sets no revision. Without one, the ledger could not
-        // determine which configuration is newer. With several Kubernetes clusters, the operators
-        // publish, because a worker's list can be arbitrarily stale.
-        if current.revision > 0 && current.cluster.is_none() {
+        // With several Kubernetes clusters, the operators publish, because a worker's list can be
+        // arbitrarily stale.
+        if current.cluster.is_none() {
             while let Err(error) = publish_workflow(ledger, &current).await {
                 if let LedgerError::Rejected(code) = &error {
                     warn!(%code, "the ledger rejected the workflow's target list");

@@ -132,9 +132,8 @@ pub struct RuleChecker {
     pub target: Target,
     /// `spec.resolve` can change while the target stays the same.
     pub workflow: watch::Receiver<Workflow>,
-    /// The [digest](Target::rules_digest) of the target's rules. `None` if the workflow has no
-    /// revision, in which case the ledger does not track digests.
-    pub rules_digest: Option<Arc<str>>,
+    /// The [digest](Target::rules_digest) of the target's rules.
+    pub rules_digest: Arc<str>,
     pub region: Arc<str>,
     /// Directory with the target's credentials, if it has any.
     pub credentials_dir: PathBuf,
@@ -287,7 +286,7 @@ impl RuleChecker {
         } else {
             FIRST_REPORT_ATTEMPTS
         } {
-            let (target, rules) = (&self.target.name, self.rules_digest.as_deref());
+            let (target, rules) = (&self.target.name, Some(&*self.rules_digest));
             let call = self
                 .ledger
                 .report_findings(target, &self.region, rules, findings);

@@ -49,14 +49,8 @@ const MAX_CONCURRENT_READS: usize = 32;
 /// How long a client certificate is reused. Issuing one is cheap, and reissuing picks up a rotated
 /// CA.
 const CERTIFICATE_CACHE_TTL: Duration = Duration::from_secs(3600);
-/// The backlog query, followed by fallbacks for the ledger schemas of earlier releases, newest
-/// first. `census` and `tally` count requests, and `omissions` lists the personal data that no
-/// erasure rule covers.
-const BACKLOG_QUERIES: [&str; 3] = [
-    "SELECT observer.census() || observer.omissions()",
-    "SELECT observer.census()",
-    "SELECT observer.tally()",
-];
+/// `census` counts requests, and `omissions` lists the personal data that no erasure rule covers.
+const BACKLOG_QUERY: &str = "SELECT observer.census() || observer.omissions()";
 
 /// Session settings that keep the query from blocking others or being blocked for long.
 ///
@@ -268,21 +262,11 @@ async fn query_summary(
         &session,
     ))
     .await;
-    let [latest, fallbacks @ ..] = BACKLOG_QUERIES;
-    let mut result = session.client.query_one(latest, &[]).await;
-    // Instances are upgraded after the operator, and until then the ledger has only the older
-    // functions.
-    let is_undefined_function =
-        |error: &tokio_postgres::Error| sqlstate(error).is_some_and(|c| c.code() == "42883");
-    for sql in fallbacks {
-        if result.as_ref().is_err_and(is_undefined_function) {
-            result = session.client.query_one(sql, &[]).await;
-        }
-    }
+    let result = session.client.query_one(BACKLOG_QUERY, &[]).await;
     let row = result.map_err(|error| {
         LedgerReadError(match sqlstate(&error) {
             Some(code) if ["42883", "3F000"].contains(&code.code()) => {
-                "the ledger schema has not been created yet"
+                "the primary has not created or migrated the ledger schema yet"
             }
             Some(_) => "the primary returned an error for the backlog query",
             None => "the connection failed",

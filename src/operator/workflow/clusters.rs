@@ -13,7 +13,6 @@ use jiff::Timestamp;
 use kube::ResourceExt;
 use serde_json::json;
 use tokio_postgres::Client;
-use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
 
 use super::locality::Locality;
@@ -137,15 +136,7 @@ pub async fn publish(
         &capabilities,
     ];
     let sql = "SELECT revision, observer.adopt_operations($1, $8) FROM observer.adopt($1, $2, $3, $4, $5, $6, $7) revision";
-    let row = match ledger.query_one(sql, &params).await {
-        // The primary is in a cluster that still runs the previous release.
-        Err(error) if error.code() == Some(&SqlState::UNDEFINED_FUNCTION) => {
-            let sql = "SELECT observer.adopt($1, $2, $3, $4, $5, $6, $7)";
-            ledger.query_one(sql, &params[..7]).await?
-        }
-        row => row?,
-    };
-    row.try_get(0)
+    ledger.query_one(sql, &params).await?.try_get(0)
 }
 
 /// The condition under which a deleted workflow withdraws its declaration.
