@@ -10,7 +10,7 @@ use tokio_postgres::{Error, Transaction};
 pub(super) const TABLE_FUNCTIONS_SQL: &str = include_str!("functions/table_support.sql");
 
 /// All other functions. They may reference any table, and each other in any order. Only a body
-/// that is one `RETURN` expression, and the wrappers in the last file, must follow what they call.
+/// that is one `RETURN` expression must follow what it calls.
 const FUNCTION_FILES: &[&str] = &[
     include_str!("functions/queues.sql"),
     include_str!("functions/actions.sql"),
@@ -45,7 +45,6 @@ const FUNCTION_FILES: &[&str] = &[
     include_str!("functions/tasks.sql"),
     include_str!("functions/verification.sql"),
     include_str!("functions/views.sql"),
-    include_str!("functions/compatibility.sql"),
 ];
 
 /// Installed with the functions. Rewording a comment needs no new schema version.
@@ -97,7 +96,7 @@ mod tests {
             let (name, _) = rest.split_once('(').unwrap();
             assert!(names.insert(name), "{name} is defined twice");
         }
-        assert!(names.contains("worker.conclude"));
+        assert!(names.contains("worker.finish_steps"));
     }
 
     #[test]

@@ -6,10 +6,8 @@
 //! Slow work follows while they run again (`deferred`). A schema that is newer than
 //! this release is never changed.
 //!
-//! Old workers must keep running during a migration, so an incompatible change takes two releases.
-//! The first only adds (columns with defaults, functions with new names) and leaves
-//! `compatible_since` unchanged. Once no old clients remain, the second removes the old objects and
-//! raises `compatible_since`. See docs/dev/ledger.md.
+//! The ledgers of all releases can be migrated. Only the clients of the previous release keep
+//! working during and after a migration. See docs/dev/ledger.md.
 
 mod deferred;
 mod gate;
@@ -95,8 +93,9 @@ const MIGRATIONS: &[Migration] = &[
 
 /// The schema version that this release installs. The release cannot use an older schema.
 pub const SCHEMA_VERSION: i32 = MIGRATIONS[MIGRATIONS.len() - 1].0;
-/// The oldest [`SCHEMA_VERSION`] with which a client can still use this schema.
-const COMPATIBLE_SINCE: i32 = 5;
+/// The oldest [`SCHEMA_VERSION`] with which a client can still use this schema: that of the previous
+/// release.
+const COMPATIBLE_SINCE: i32 = 56;
 
 /// The advisory lock that serializes migrations. The value is arbitrary, but must be the same in
 /// all releases.

@@ -22,7 +22,7 @@ use domicile_requests::notices::{NoticeFailure, NoticeState, Recipient};
 use domicile_requests::view::RequestView;
 
 const CLAIM_QUERY: Query = Query {
-    sql: "SELECT letter, request_view, claimed_at, epoch, wrapped_key, recipient FROM worker.claim_letters($1, true)",
+    sql: "SELECT letter, request_view, claimed_at, epoch, wrapped_key, recipient FROM worker.claim_letters($1)",
     types: &[Type::INT4],
     timeout: Duration::from_secs(10),
 };

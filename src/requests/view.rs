@@ -202,8 +202,8 @@ pub struct StepView {
     /// When the lease expires or the wait ends.
     #[serde(default)]
     pub due_at: Option<Timestamp>,
-    /// Set once the step is done. `ledger.rename_new_outcomes` explains the alias.
-    #[serde(default, alias = "result")]
+    /// Set once the step is done.
+    #[serde(default)]
     pub outcome: Option<FinalOutcome>,
     #[serde(default)]
     pub evidence: Option<Evidence>,

@@ -320,7 +320,7 @@ pub async fn assert_restore_replays_erasures(
     let next_ids = restored.app_sql(next_ids).await;
     assert_eq!(next_ids.as_deref(), Ok("6000001 101"));
     let lookup_sql = "SELECT concat_ws(' ', found #>> '{entries,0,1,0}', found ->> 'complete_since' IS NULL) \
-        FROM gateway.look_up(ARRAY[sha256('bob')], 'key') AS found";
+        FROM gateway.look_up_keys(ARRAY[sha256('bob')], NULL, 'key', NULL) AS found";
     for (store, expected) in [(&node, "sale t"), (&restored, "sale f")] {
         let lookup = store.sql_in("rights-consumers", lookup_sql).await;
         assert_eq!(lookup.as_deref(), Ok(expected));

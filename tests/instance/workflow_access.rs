@@ -148,7 +148,7 @@ async fn workflow_roles_have_only_requested_privileges() {
     let ledger = database(WORKFLOW);
     let observer = role(WORKFLOW, Role::Observer);
     let as_observer = conninfo(&fixture, &node, &ledger, &observer, Some(&observer));
-    let counts = psql(&as_observer, "SELECT observer.counts()->>'empty'").await;
+    let counts = psql(&as_observer, "SELECT observer.census()->>'empty'").await;
     assert_eq!(counts.unwrap(), "true");
     for (role_name, sql) in [
         (&observer, "SELECT * FROM ledger.request"),
@@ -278,7 +278,7 @@ async fn workflow_setup_does_not_wait_for_standby() {
         Some(&observer),
     );
     wait_until("the observer can query the ledger", async || {
-        psql(&client, "SELECT observer.counts()->>'empty'")
+        psql(&client, "SELECT observer.census()->>'empty'")
             .await
             .as_deref()
             == Ok("true")

@@ -4,7 +4,6 @@
 
 mod actions;
 pub mod audit_log;
-mod backward_compatibility;
 mod claims;
 mod clusters;
 mod connections;
@@ -20,8 +19,9 @@ pub mod ledger_fixture;
 mod migration_under_load;
 mod omissions;
 mod operations;
+mod previous_release;
 mod register;
-mod released_clients;
+mod released_ledgers;
 mod released_requests;
 mod requests;
 mod responses;

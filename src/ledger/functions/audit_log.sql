@@ -5,7 +5,7 @@
 -- The delay is harmless, because a hash protects nothing until it is signed.
 
 -- Appends `action` ({"act": name, "details": parameters}) to the audit log and returns the entry's ID. `request_id` is
--- null if no single request is concerned. `actor` is null for clients of earlier releases, which do not send the user.
+-- null if no single request is concerned. `actor` is null if no user acted.
 CREATE OR REPLACE FUNCTION ledger.append_audit_entry(request_id uuid, actor text, action jsonb) RETURNS bigint
 LANGUAGE sql SET search_path = pg_catalog, pg_temp SET TimeZone = 'UTC' AS $$
     INSERT INTO ledger.audit_entry (request, entry)

@@ -82,10 +82,10 @@ $$;
 
 -- Leases up to `max_rows` due letters for two minutes. Returns each with its encrypted recipient, which is null if it
 -- has expired or its key is lost. `request_view` is the request, with the extension that the letter announces, or the
--- encrypted explanation of a denial, and any `language`. Workers that do not know the letter `release` skip it.
+-- encrypted explanation of a denial, and any `language`. `with_releases` is ignored: only workers of version 56 pass it.
 --
 -- A claim waits for the quorum, so that no email reports a change that a failover can undo.
-CREATE OR REPLACE FUNCTION worker.claim_letters(max_rows integer, with_releases boolean)
+CREATE OR REPLACE FUNCTION worker.claim_letters(max_rows integer, with_releases boolean DEFAULT NULL)
 RETURNS TABLE (letter text, request_view jsonb, claimed_at timestamptz, epoch date, wrapped_key bytea, recipient bytea)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -94,7 +94,7 @@ BEGIN
     RETURN QUERY
     WITH
     due AS MATERIALIZED (
-        SELECT n.request, n.letter FROM ledger.notice n WHERE n.state = 'queued' AND n.due_at <= now() AND (with_releases OR n.letter <> 'release')
+        SELECT n.request, n.letter FROM ledger.notice n WHERE n.state = 'queued' AND n.due_at <= now()
         ORDER BY n.due_at LIMIT max_rows FOR UPDATE SKIP LOCKED),
     claimed AS (
         UPDATE ledger.notice n SET due_at = now() + interval '2 minutes', attempts = n.attempts + 1
@@ -220,7 +220,7 @@ $$;
 
 -- Returns failed and delayed letters as tasks for staff: up to `max_rows` for each of `kinds`, after the cursor
 -- (deadline, request). A final response has the kind `respond`, until its contact address expires. Other letters share
--- `acknowledge`, because desks of earlier releases reject an unknown kind.
+-- `acknowledge`.
 CREATE OR REPLACE FUNCTION ledger.unsent_letters(kinds text[], after_time timestamptz, after_id uuid, max_rows integer)
 RETURNS TABLE (kind text, request uuid, deadline timestamptz)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path = pg_catalog, pg_temp AS $$

@@ -1,7 +1,6 @@
 -- The work queues: one for each target, set of regions and operation.
 
--- Tells from a step's row alone whether it erases. A constraint gives only erasure queues positive IDs, on which
--- workers of schema version 36 rely.
+-- Tells from a step's row alone whether it erases. A constraint gives only erasure queues positive IDs.
 CREATE OR REPLACE FUNCTION ledger.is_erasure_queue(queue_id integer) RETURNS boolean IMMUTABLE RETURN queue_id > 0;
 
 -- Returns the erasure queue ID of each target, in order, and creates the missing queues. A target without regions is

@@ -119,7 +119,7 @@ $$;
 -- for all requests except appeals, which count only under `appeals`. Returns a JSON array of groups, each with its size
 -- `n`, law, kind, response time in `days`, `late`, and:
 --   outcome_inputs           the facts that decide the outcome, read from one example request; absent while pending
---   answer, reason, grounds  the outcome as earlier releases stored it, and as their desks expect it
+--   answer, reason, grounds  the outcome that an earlier release stored at a purge; otherwise `answer` is open
 --   timing                   for late requests under several laws, the times that decide under which they are late
 --   limit_scope              `only` or `combined`, for opt-outs that limit the use of sensitive data
 CREATE OR REPLACE FUNCTION desk.compliance_metrics(laws text[], begins timestamptz[], ends timestamptz[]) RETURNS jsonb
@@ -145,7 +145,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
                date_trunc('hour', now(), 'UTC'), r.extended_to IS NOT NULL
         FROM ledger.request r
         WHERE r.received_at >= (SELECT s.begins FROM span s) AND r.received_at < (SELECT s.ends FROM span s))
-    SELECT coalesce(jsonb_agg(ledger.legacy_outcome(grouped.outcome_inputs) || jsonb_strip_nulls(to_jsonb(grouped))), '[]')
+    SELECT coalesce(jsonb_agg('{"answer": "open"}' || jsonb_strip_nulls(to_jsonb(grouped))), '[]')
     FROM (
         SELECT y.law, split_part(c.kind, '/', 1) AS kind, c.answer, c.reason, c.grounds, c.days, c.late,
                CASE WHEN c.late AND cardinality(c.regimes) > 1 AND y.law <> '' THEN
@@ -160,7 +160,7 @@ $$;
 
 -- Returns the register entries of open and closed requests, as a JSON array in ID order. `systems` lists the targets
 -- that were searched, so it omits retired, excepted and resolution steps. `outcome_inputs` is absent while the final
--- response is pending. ledger.legacy_outcome adds the outcome in the form that desks of earlier releases expect.
+-- response is pending. Clients compute the outcome from it, and replace `answer`.
 CREATE OR REPLACE FUNCTION ledger.format_register_entries(request_ids uuid[]) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -174,10 +174,10 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
                         WHERE s.request = r.id AND s.outcome NOT IN ('retired', 'excepted') AND q.operation <> 'resolve')) AS entry
         FROM ledger.request r WHERE r.id = ANY (request_ids)
         UNION ALL
-        SELECT c.id, ledger.legacy_outcome(inputs) || jsonb_build_object(
+        SELECT c.id, jsonb_build_object(
             'id', c.id, 'kind', c.kind, 'regimes', to_jsonb(c.regimes), 'channel', c.channel, 'received_at', c.received_at,
             'deadline', coalesce(c.extended_to, c.answer_by), 'extension_reason', c.extension_reason, 'closed_at', c.closed_at,
-            'responded_at', c.responded_at, 'outcome_inputs', inputs, 'days', attrs.days, 'late', attrs.late,
+            'responded_at', c.responded_at, 'answer', 'open', 'outcome_inputs', inputs, 'days', attrs.days, 'late', attrs.late,
             'systems', jsonb_path_query_array(c.steps, '$[*] ? (@.outcome.outcome != "retired" && !exists(@.evidence.exception) && !(@.operation == "resolve")).target'))
         FROM ledger.report_attributes(request_ids, begins => NULL, ends => NULL) attrs JOIN ledger.closed c ON c.id = attrs.id
         LEFT JOIN ledger.outcome_inputs(c) inputs ON attrs.outcome_group IS NOT NULL) formatted

@@ -13,14 +13,13 @@ $$;
 --   - A pending step does, and so does a decision by staff, which does not depend on the rules.
 --   - A retired step does if a resubmitted request covers the target (`filed-anew`), or it was skipped for lack of an
 --     account (`unresolved`) under the same rules. Otherwise its target had been removed, and is now back.
---   - Any other step must have finished at the current system, under the current rules. Workers of earlier releases
---     report no rules digest, and load new rules up to two minutes late.
+--   - Any other step must have finished at the current system, under the current rules. One that was stored without a
+--     rules digest is repeated.
 CREATE OR REPLACE FUNCTION ledger.is_step_current(s ledger.step, t ledger.target) RETURNS boolean STABLE
     RETURN CASE WHEN s.state <> 'done' OR s.outcome IN ('excepted', 'attested') THEN true
                 WHEN s.outcome = 'retired' THEN s.evidence ->> 'reason' = 'filed-anew'
                     OR s.evidence ->> 'reason' = 'unresolved' AND coalesce(s.rules = t.rules, true)
                 WHEN s.finished_at <= t.system_changed_at THEN false
-                WHEN s.rules IS NULL THEN s.finished_at >= t.rules_changed_at + interval '2 minutes'
                 ELSE s.rules = t.rules END;
 
 -- Returns whether an open request needs a step at a target, and has none that is pending or still valid under the
@@ -46,13 +45,12 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     ON CONFLICT (request, queue) DO UPDATE
     SET (state, due_at) = (
             -- A step that finished under old rules after the change came from a worker that has not reloaded yet, so
-            -- delay it. A worker of an earlier release would otherwise repeat the step until its result counts.
+            -- delay it.
             SELECT CASE WHEN has_stale_worker THEN 'waiting' ELSE excluded.state END,
-                   CASE WHEN has_stale_worker AND s.rules IS NULL THEN t.rules_changed_at + interval '2 minutes'
-                        WHEN has_stale_worker THEN now() + interval '10 seconds' END
+                   CASE WHEN has_stale_worker THEN now() + interval '10 seconds' END
             FROM ledger.queue q JOIN ledger.target t ON t.name = q.target
             CROSS JOIN LATERAL (SELECT excluded.state = 'ready' AND NOT q.manual AND s.finished_at >= greatest(t.rules_changed_at, t.system_changed_at)
-                                       AND (s.outcome <> 'retired' OR s.rules IS NOT NULL)) staleness (has_stale_worker)
+                                       AND s.rules IS NOT NULL) staleness (has_stale_worker)
             WHERE q.id = s.queue),
         deadline = excluded.deadline, outcome = NULL, until = NULL, section = NULL, evidence = NULL, finished_at = NULL,
         rules = NULL, timeline = excluded.timeline,

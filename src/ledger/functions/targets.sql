@@ -1,14 +1,6 @@
 -- Publishes the workflow's targets, and handles those that were removed, or whose name now stands for other rules or
 -- another system. `capabilities` maps target names to objects with the arrays `operations` and `purposes`.
 
--- Builds targets from parallel arrays of names and comma-separated regions. A target that `capabilities` does not list
--- gets the operations `erase` and `export`, and no purposes.
-CREATE OR REPLACE FUNCTION ledger.parse_targets(names text[], target_regions text[], capabilities jsonb DEFAULT NULL) RETURNS shared.target[]
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT ARRAY(SELECT jsonb_populate_record(ROW(t.name, string_to_array(t.regions, ','), '{erase,export}', '{}')::shared.target, capabilities -> t.name)
-                 FROM unnest(names, target_regions) AS t (name, regions))
-$$;
-
 -- Replaces ledger.target with the targets of a `revision` of the workflow, given as parallel arrays of names,
 -- comma-separated regions and rules digests. Ignored while a multi-cluster store's operators publish the targets.
 --
@@ -32,8 +24,9 @@ BEGIN
     -- No step is updated here, because there may be many. Each request is checked when it is about to close.
     INSERT INTO ledger.target AS stored (name, regions, queue, rules, rules_changed_at)
     SELECT t.name, string_to_array(t.regions, ','), t.queue, t.rules, now()
-    FROM unnest(names, target_regions, ledger.ensure_queues(ledger.parse_targets(names, target_regions)), digests)
-        AS t (name, regions, queue, rules)
+    FROM unnest(names, target_regions, digests, ledger.ensure_queues(ARRAY(
+        SELECT jsonb_populate_record(NULL::shared.target, jsonb_build_object('name', given.name, 'regions', string_to_array(given.regions, ',')))
+        FROM unnest(names, target_regions) AS given (name, regions)))) AS t (name, regions, rules, queue)
     ON CONFLICT (name) DO UPDATE
     SET regions = excluded.regions, queue = excluded.queue, rules = excluded.rules,
         rules_changed_at = CASE WHEN stored.rules = excluded.rules THEN stored.rules_changed_at ELSE now() END
@@ -154,8 +147,7 @@ END
 $$;
 
 -- Stores the targets' operations and purposes in a multi-cluster store. Ignored unless `workflow_revision` is the
--- merged revision in effect. Operators call it after every observer.adopt, in the same transaction, so it also
--- completes a revision that an earlier release published without operations.
+-- merged revision in effect. Operators call it after every observer.adopt, in the same transaction.
 CREATE OR REPLACE FUNCTION observer.adopt_operations(workflow_revision bigint, capabilities jsonb) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

@@ -3,8 +3,8 @@
 -- time, and the ID, of the previous page's last row.
 
 -- Returns an open or closed request with its steps and evidence, or null if it does not exist. `held` means blocked by
--- an omission, not by a legal hold. `fetch_by` is when the export expires, and `notices` are the emails. Earlier
--- releases reject the source `portal`, which is therefore `portal_opt_out`.
+-- an omission, not by a legal hold. `fetch_by` is when the export expires, and `notices` are the emails. Clients
+-- cannot deserialize the source `portal`, which is therefore `portal_opt_out`.
 CREATE OR REPLACE FUNCTION gateway.view(request_id uuid) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_strip_nulls(jsonb_build_object(
@@ -18,10 +18,10 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         'appeal', ledger.appeal_view(r.id), 'manual_work', CASE r.state WHEN 'in-review' THEN ledger.manual_work(r) END,
         'notices', CASE WHEN r.recipient IS NOT NULL THEN ledger.format_notices(r.id) END,
         'held', CASE WHEN r.blocked_by_omission THEN true END))
-        || jsonb_build_object('steps', ledger.rename_new_outcomes(ledger.with_omissions(
+        || jsonb_build_object('steps', ledger.with_omissions(
             -- The resolve step first, then in the order in which the queues were created. Their IDs can be negative.
             (SELECT jsonb_agg(ledger.format_step(s, q) ORDER BY q.operation <> 'resolve', abs(s.queue))
-             FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue WHERE s.request = r.id))))
+             FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue WHERE s.request = r.id)))
     FROM ledger.request r WHERE r.id = request_id
     UNION ALL
     SELECT jsonb_strip_nulls(jsonb_build_object(
@@ -32,7 +32,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         'appeal', ledger.appeal_view(c.id), 'manual_work', c.decision -> 'manual_work',
         'purposes', ledger.purposes_of(c.kind, c.purposes), 'source', nullif(c.source, 'portal'),
         'portal_opt_out', nullif(c.source = 'portal', false), 'decision', c.decision))
-        || jsonb_build_object('steps', ledger.rename_new_outcomes(c.steps))
+        || jsonb_build_object('steps', c.steps)
     FROM ledger.closed c WHERE c.id = request_id
 $$;
 

@@ -259,7 +259,7 @@ async fn restriction_applies_only_to_selected_account(fixture: &DeskFixture) {
     let sql = "SELECT hash FROM ledger.suppression WHERE 'processing' = ANY (purposes)";
     assert_eq!(ledger.superuser.execute(sql, &[]).await.unwrap(), 0);
     // The restriction would take effect after this consent.
-    let opt_in = "SELECT gateway.opt_in(array_agg(search_hash), '{processing}', now(), 'website') FROM ledger.subject_index WHERE request = $1";
+    let opt_in = "SELECT staff.record_consent(array_agg(search_hash), NULL, NULL, '{processing}', now(), 'website') FROM ledger.subject_index WHERE request = $1";
     let result = ledger.superuser.query_one(opt_in, &[&id]).await.unwrap();
     assert_eq!(result.get::<_, &str>(0), "pending");
     find_accounts(ledger, &[1, 2]).await;

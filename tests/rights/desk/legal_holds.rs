@@ -57,11 +57,6 @@ async fn staff_place_holds_and_letters_name_retained_data() {
         fixture.ledger.finish_next_step("b", result).await;
         assert_contains(&fixture.get(&partial).await, "Retained in invoice: AO 147");
         assert_contains(&fixture.get(&format!("{partial}/letters")).await, "AO 147, for the &quot;invoice&quot; records");
-        let superuser = &fixture.ledger.superuser;
-        superuser.batch_execute("UPDATE ledger.closed SET responded_at = now()").await.unwrap();
-        // Desks of earlier releases read these fields.
-        let tally = r#"SELECT ledger.format_register_entries(ARRAY[$1::uuid]) @> '[{"answer": "part", "grounds": ["AO 147", "Art. 17(3)(e)"]}]'"#;
-        assert!(superuser.query_one(tally, &[&second.id]).await.unwrap().get::<_, bool>(0));
         Box::pin(renamed_target_keeps_its_data(&mut fixture)).await;
         assert!(!captured_logs().contains(CANARY));
     })

@@ -118,7 +118,8 @@ async fn filters_combine_and_survive_paging() {
         assert_contains(&fixture.get("/open?assignee=user/cy").await, "selected>cy<");
         assert_contains(&fixture.get("/?what=on-hold").await, "Assigned to ben+");
 
-        let withdraw = "SELECT gateway.withdraw(id) FROM unnest($1::uuid[]) id";
+        let withdraw =
+            r#"SELECT gateway.act(id, 'ben', '{"act": "withdraw"}') FROM unnest($1::uuid[]) id"#;
         fixture
             .ledger
             .superuser

@@ -235,7 +235,7 @@ impl Scenario {
         let id = self.submit("2").await;
         let hold = self
             .post_during(
-                "SELECT worker.claim('accounts', 'here', 'old', 1, 0)",
+                "SELECT worker.claim_steps('accounts', 'here', 'erase', 'old', 1, 0, NULL)",
                 "/v1/holds",
                 &hold_body("2"),
             )

@@ -57,9 +57,10 @@ async fn audits_each_applied_action_once_and_no_failed_action() {
             assert_eq!(action(RequestAction::Approve).await, Ok(outcome));
             assert_eq!(action(extend("complexity")).await, Ok(outcome));
         }
-        // A gateway of an earlier release does not pass the user.
-        let legacy_call = format!("SELECT gateway.withdraw('{id}')");
-        fixture.superuser.batch_execute(&legacy_call).await.unwrap();
+        assert_eq!(
+            action(RequestAction::Withdraw).await,
+            Ok(ActionOutcome::Applied)
+        );
         assert_eq!(
             action(RequestAction::Retry).await,
             Ok(ActionOutcome::TooLate)
@@ -70,7 +71,7 @@ async fn audits_each_applied_action_once_and_no_failed_action() {
         let expected = [
             (json!("approve"), json!("user/ben")),
             (json!("extend"), json!("user/ben")),
-            (json!("withdraw"), Value::Null),
+            (json!("withdraw"), json!("user/ben")),
         ];
         assert_eq!(
             actions,

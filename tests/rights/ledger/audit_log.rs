@@ -401,14 +401,6 @@ async fn each_cluster_signs_and_detects_truncation() {
         let heads = verified.signers.iter().map(|s| s.checkpoint.number);
         assert_eq!(heads.collect::<Vec<_>>(), [1, 5, 5]);
 
-        // A gateway of the previous release exports the entries in the format that it knows.
-        let row = superuser
-            .query_one("SELECT gateway.record(0, 9)", &[])
-            .await;
-        let entries: Vec<ExportEntry> = serde_json::from_value(row.unwrap().get(0)).unwrap();
-        let former = verify_entries(&entries, &TrustAnchors::default()).unwrap();
-        assert_eq!((former.entries, former.checkpoint.number), (5, 1));
-
         // An operator restores its own latest signature.
         let remove =
             "UPDATE ledger.audit_entry SET signatures = signatures - 'east' WHERE number = 5";

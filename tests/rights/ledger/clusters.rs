@@ -134,7 +134,7 @@ async fn only_operators_publish_targets_while_store_has_several_clusters() {
         let rules = operator.client.query_one("SELECT observer.rules_digests()", &[]).await;
         assert_eq!(rules.unwrap().get::<_, serde_json::Value>(0), json!({ "b": "other" }));
 
-        // An operator adds the operations to a revision that an earlier release has published.
+        // Only the operations of the revision in effect are stored.
         for (revision, expected) in [(3_i64, "{erase,export}"), (4, "{correct}")] {
             let sql = "SELECT observer.adopt_operations($1, $2)";
             let capabilities = json!({ "b": { "operations": ["correct"], "purposes": [] } });

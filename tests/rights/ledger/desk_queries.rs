@@ -243,12 +243,6 @@ async fn filters_and_paginates_request_lists() {
         .await;
         assert_eq!(ids(&rest), [submitted[4]]);
         assert_eq!(list_open(&[RequestState::Ready], None, None, 10).await, []);
-        // Desks of schema version 52 pass nulls for unset filters.
-        let assign = "SELECT staff.assign($1, 'ben', 'ada')";
-        fixture.superuser.execute(assign, &[&submitted[2]]).await.unwrap();
-        let assigned = "SELECT (jsonb_array_elements(desk.list_assigned('{open}', NULL, NULL, NULL, $1, 10, 'ada')) ->> 'id')::uuid";
-        let assigned = fixture.superuser.query_one(assigned, &[&Uuid::nil()]).await;
-        assert_eq!(assigned.unwrap().get::<_, Uuid>(0), submitted[2]);
 
         // Closed requests are listed newest first.
         for target in ["a", "b"] {
@@ -276,7 +270,7 @@ async fn filters_and_paginates_request_lists() {
                 states: &final_states,
                 kind,
                 disposition: None,
- only_appeals: false,
+                only_appeals: false,
             };
             reader
                 .list_closed(filter, before, limit)

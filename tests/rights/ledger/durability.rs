@@ -267,12 +267,12 @@ async fn functions_set_their_own_synchronous_commit_level() {
     with_timeout(async {
         let fixture = PostgresFixture::start(&[]).await;
         let mut superuser = fixture.create_ledger("w").await;
-        let unknown = "'00000000-0000-7000-8000-000000000000'";
+        let withdraw = r#"gateway.act('00000000-0000-7000-8000-000000000000', 'ben', '{"act": "withdraw"}')"#;
         for (call, initial, expected) in [
-            (format!("gateway.withdraw({unknown})"), "off", "on"),
-            (format!("gateway.withdraw({unknown})"), "remote_apply", "remote_apply"),
-            ("worker.finish('{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}')".to_owned(), "local", "on"),
-            ("worker.claim('t', 'r', 'w', 1, 1)".to_owned(), "on", "local"),
+            (withdraw, "off", "on"),
+            (withdraw, "remote_apply", "remote_apply"),
+            ("worker.finish_steps('{}')", "local", "on"),
+            ("worker.claim_steps('t', 'r', 'erase', 'w', 1, 1, NULL)", "on", "local"),
         ] {
             let transaction = superuser.client.transaction().await.unwrap();
             transaction

@@ -5,7 +5,6 @@ use domicile::ledger::{ActionOutcome, ClaimedStep, Ledger, LedgerError, StepId, 
 use domicile::requests::actions::RequestAction;
 use domicile::requests::model::{Finding, PrivacyRequestKind, RequestState, Severity, Submission};
 use domicile::requests::workflow_file::Target;
-use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::fixture::*;
@@ -85,8 +84,7 @@ impl LedgerFixture {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn erasure_claim_never_returns_an_access_request() {
     with_timeout(async {
-        // Submit a request under the schema of an earlier release, whose workers keep running after
-        // the upgrade.
+        // Submit a request under the schema of a release without exports.
         let mut fixture = LedgerFixture::at_version(5).await;
         let targets = two_targets();
         let old_deletion = Uuid::now_v7();
@@ -357,17 +355,17 @@ async fn manual_request_waits_until_staff_record_an_outcome() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn exports_are_counted_separately_and_mapped_for_older_clients() {
+async fn exports_are_counted_separately() {
     with_timeout(async {
         let targets = two_targets();
         let fixture = LedgerFixture::with_targets(&targets).await;
-        let ready = fixture
+        fixture
             .submit(&request_of_kind(PrivacyRequestKind::Access), &targets)
             .await;
         for target in &targets {
             fixture.export(target, &[b"x"], true).await;
         }
-        let correction = fixture
+        fixture
             .submit(&request_of_kind(PrivacyRequestKind::Correction), &targets)
             .await;
         fixture
@@ -400,24 +398,6 @@ async fn exports_are_counted_separately_and_mapped_for_older_clients() {
                 ("b", false, 1),
                 ("b", true, 1)
             ]
-        );
-
-        let query_json = async |sql: &str| -> Value {
-            let row = fixture.superuser.query_one(sql, &[]).await.unwrap();
-            row.get::<_, Option<Value>>(0).unwrap_or_default()
-        };
-        let read = async |id| query_json(&format!("SELECT gateway.read('{id}')")).await;
-        let view = read(ready).await;
-        assert_eq!(view["state"], "open");
-        assert_eq!(view["steps"][0].get("outcome"), None);
-        assert_eq!(read(correction).await["steps"], json!([]));
-        let legacy_counts = query_json("SELECT observer.counts()").await;
-        let [only] = &legacy_counts["requests"].as_array().unwrap()[..] else {
-            panic!("{legacy_counts}")
-        };
-        assert_eq!(
-            (&only["state"], &only["count"]),
-            (&json!("open"), &json!(4))
         );
     })
     .await;

@@ -494,39 +494,3 @@ async fn concurrent_finishes_add_missing_step_exactly_once() {
     })
     .await;
 }
-
-/// Gateways and workers of the previous release keep running against the new schema.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn request_from_older_gateway_and_worker_closes_as_before() {
-    with_timeout(async {
-        let fixture = LedgerFixture::new().await;
-        let id_literal = "'00000000-0000-7000-8000-000000000001'";
-        let submit_sql = format!(
-            "SELECT how FROM gateway.file(ARRAY[{id_literal}]::uuid[], '{{deletion}}', '{{eu-gdpr}}', '{{api}}', '{{f}}', \
-             ARRAY[now()], ARRAY[NULL]::timestamptz[], ARRAY[now() + interval '1 day'], ARRAY[sha256('a')], \
-             ARRAY[NULL]::bytea[], ARRAY[sha256('x')], ARRAY[current_date], ARRAY[repeat('k', 61)::bytea], \
-             ARRAY[repeat('s', 93)::bytea], '{{email}}', ARRAY[sha256('a')], '{{a}}', '{{{REGION}}}')"
-        );
-        let finish_sql = format!(
-            "SELECT worker.finish(array_agg(request), array_agg(lane), array_agg(lease), array_agg('done'::text), \
-             array_agg(0::float8), array_agg(NULL::text), array_agg('absent'::text), array_agg(NULL::timestamptz), \
-             array_agg(NULL::text), array_agg('{{\"erased\": [{{\"rows\": 0}}]}}'::jsonb))::text \
-             FROM worker.claim('a', '{REGION}', 'old', 1, 30)"
-        );
-        for (sql, expected) in [(&submit_sql, "new"), (&submit_sql, "same"), (&finish_sql, "{t}")] {
-            let result: String = fixture.superuser.query_one(sql.as_str(), &[]).await.unwrap().get(0);
-            assert_eq!(result, expected);
-        }
-        let id = id_literal.trim_matches('\'').parse().unwrap();
-        assert_eq!(fixture.state(id).await, RequestState::Closed, "the older evidence does not claim that there was no match");
-
-        // If a newer worker finds no match, the request goes to review, because the older gateway
-        // cannot opt out of it.
-        let submit_sql = submit_sql.replace("000001", "000002");
-        fixture.superuser.batch_execute(&submit_sql).await.unwrap();
-        fixture.finish_steps("a", Some(false)).await;
-        assert_eq!(fixture.counts().await.requests[0].state, RequestState::InReview);
-        drop(fixture.postgres);
-    })
-    .await;
-}

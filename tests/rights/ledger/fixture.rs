@@ -28,13 +28,17 @@ use crate::clusters;
 use crate::postgres_server::{PORT, PostgresServer, connect};
 use crate::servers::{TestCa, postgres_bin_dir, temp_dir, wait_until};
 
-/// The released schema versions. Each file holds the changes since the previous one.
-pub const RELEASED_SCHEMAS: [(usize, &str); 4] = [
+/// The released schema versions (commits 1344a96, 79ec0e4, 19dc5ed, 62968f6f and ed2431e3). Each file
+/// holds the changes since the previous one.
+pub const RELEASED_SCHEMAS: [(usize, &str); 5] = [
     (5, include_str!("released/5.sql")),
     (11, include_str!("released/11.sql")),
     (22, include_str!("released/22.sql")),
     (36, include_str!("released/36.sql")),
+    (56, include_str!("released/56.sql")),
 ];
+/// The schema version of the only earlier release whose clients can use the current schema.
+pub const PREVIOUS_SCHEMA: usize = RELEASED_SCHEMAS[RELEASED_SCHEMAS.len() - 1].0;
 
 /// A PostgreSQL server and CA that belong to one test.
 pub struct PostgresFixture {

@@ -1,5 +1,5 @@
-//! Tests that the schema migration finishes while the clients of an earlier release use the ledger,
-//! and that none of their calls fails, times out or is lost.
+//! Tests that the schema migration finishes while the clients of the previous release use the
+//! ledger, and that none of their calls fails, times out or is lost.
 
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
@@ -12,9 +12,8 @@ use tokio_postgres::Client;
 use tokio_util::sync::CancellationToken;
 
 use super::fixture::*;
-use super::released_clients::{
-    PUBLISH_TARGETS_SQL, ReleasedClient, connect, erase_sql, execute, submit_sql,
-};
+use super::previous_release::{ReleasedClient, connect};
+use super::released_ledgers::{erase_sql, execute, publish_targets_sql, submit_sql};
 use crate::servers::wait_until;
 use crate::with_timeout;
 
@@ -29,7 +28,7 @@ async fn count(client: &Client, rows: &str) -> i64 {
 }
 
 /// Asserts that the ledger has these requests, and lists those that are opt-outs. An opt-out that
-/// the previous release's function stored after the migration's backfill would not be listed.
+/// an earlier release's function stored after the migration's backfill would not be listed.
 async fn assert_stored(superuser: &Client, numbers: &[i64]) {
     let sql = "SELECT n FROM unnest($1::bigint[]) n, CAST(md5(n::text) AS uuid) wanted, gateway.view(wanted) v \
         WHERE v IS NULL OR v ->> 'kind' = 'opt-out' AND NOT EXISTS (SELECT FROM ledger.suppression s WHERE s.request = wanted)";
@@ -67,16 +66,12 @@ async fn migration_does_not_deadlock_with_running_call() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_survive_failed_and_successful_migration() {
-    for (version, _) in RELEASED_SCHEMAS {
-        if version != usize::try_from(SCHEMA_VERSION).unwrap() {
-            with_timeout(check_calls_during_migration(version)).await;
-        }
-    }
+    with_timeout(check_calls_during_migration()).await;
 }
 
-async fn check_calls_during_migration(version: usize) {
+async fn check_calls_during_migration() {
     let fixture = PostgresFixture::start(&[]).await;
-    let mut superuser = fixture.create_ledger_at_version("w", version).await;
+    let mut superuser = fixture.create_ledger_at_version("w", PREVIOUS_SCHEMA).await;
     let controller = fixture.superuser(&database("w")).await;
     // Pauses a migration after its last change to the tables.
     let pause = format!(
@@ -87,7 +82,7 @@ async fn check_calls_during_migration(version: usize) {
          SELECT pg_advisory_lock(1)"
     );
     controller.batch_execute(&pause).await.unwrap();
-    let clients = ReleasedClient::connect_all(&fixture, version).await;
+    let clients = ReleasedClient::connect_all(&fixture).await;
     for client in &clients {
         let wait_for_test = "SET lock_timeout = 0; SET statement_timeout = 0";
         client.session.batch_execute(wait_for_test).await.unwrap();
@@ -98,7 +93,7 @@ async fn check_calls_during_migration(version: usize) {
         let number = next_number.replace(next_number.get() + 10);
         running.set(running.get() + 1);
         let result = client.run_round(number).await;
-        result.unwrap_or_else(|error| panic!("{:?} of schema {version}: {error:?}", client.role));
+        result.unwrap_or_else(|error| panic!("{:?}: {error:?}", client.role));
         running.set(running.get() - 1);
         if client.role == Role::Gateway {
             submitted.borrow_mut().push(number);
@@ -129,7 +124,7 @@ async fn check_calls_during_migration(version: usize) {
     let message = format!("{:#}", failed.unwrap_err());
     assert!(message.contains("was canceled"), "{message}");
     tokio::join!(
-        fixture.upgrade(&mut superuser, "w", i32::try_from(version).unwrap()),
+        fixture.upgrade(&mut superuser, "w", i32::try_from(PREVIOUS_SCHEMA).unwrap()),
         call_during_pause("SELECT pg_advisory_unlock(1)")
     );
     join_all(clients.iter().map(&run_round)).await;
@@ -141,11 +136,11 @@ async fn check_calls_during_migration(version: usize) {
 async fn blocked_migration_names_the_cause_and_lets_calls_pass() {
     with_timeout(async {
         let fixture = PostgresFixture::start(&[]).await;
-        let mut superuser = fixture.create_ledger_at_version("w", 22).await;
+        let mut superuser = fixture.create_ledger_at_version("w", PREVIOUS_SCHEMA).await;
         let dump = fixture.superuser(&database("w")).await;
         let lock = "BEGIN; LOCK TABLE ledger.closed IN ACCESS SHARE MODE";
         dump.batch_execute(lock).await.unwrap();
-        let clients = ReleasedClient::connect_all(&fixture, 22).await;
+        let clients = ReleasedClient::connect_all(&fixture).await;
         let load = Load::starting_at(0);
         let (failed, _) = tokio::join!(
             async {
@@ -158,7 +153,9 @@ async fn blocked_migration_names_the_cause_and_lets_calls_pass() {
         let message = format!("{:#}", failed.unwrap_err());
         assert!(message.contains("such as pg_dump"), "{message}");
         dump.batch_execute("COMMIT").await.unwrap();
-        fixture.upgrade(&mut superuser, "w", 22).await;
+        fixture
+            .upgrade(&mut superuser, "w", i32::try_from(PREVIOUS_SCHEMA).unwrap())
+            .await;
         assert_stored(&superuser, &load.submitted.take()).await;
     })
     .await;
@@ -214,7 +211,7 @@ impl Load {
 async fn seed_template(fixture: &PostgresFixture, version: usize) {
     let superuser = fixture.create_ledger_at_version("w", version).await;
     if version > 5 {
-        execute(&superuser, PUBLISH_TARGETS_SQL, 0).await;
+        execute(&superuser, &publish_targets_sql(version), 0).await;
     }
     if version >= 36 {
         // Lookups return null until a gateway has registered its key.
@@ -236,7 +233,8 @@ async fn seed_template(fixture: &PostgresFixture, version: usize) {
     postgres.batch_execute(&rename).await.unwrap();
 }
 
-async fn migrate_copy_under_load(fixture: &PostgresFixture, version: usize) {
+/// Replaces the ledger with a copy of the database `seeded`.
+async fn copy_template(fixture: &PostgresFixture) -> Session {
     let (name, postgres) = (database("w"), fixture.superuser("postgres").await);
     for sql in [
         format!("DROP DATABASE IF EXISTS \"{name}\" WITH (FORCE)"),
@@ -247,13 +245,17 @@ async fn migrate_copy_under_load(fixture: &PostgresFixture, version: usize) {
     ] {
         postgres.batch_execute(&sql).await.unwrap();
     }
-    let mut superuser = fixture.superuser(&name).await;
-    let clients = ReleasedClient::connect_all(fixture, version).await;
+    fixture.superuser(&name).await
+}
+
+async fn migrate_copy_under_load(fixture: &PostgresFixture) {
+    let mut superuser = copy_template(fixture).await;
+    let clients = ReleasedClient::connect_all(fixture).await;
     let (load, load_started) = (Load::starting_at(SEEDED_REQUESTS), Instant::now());
     let migration = async {
         load.wait_for_submissions(WARM_UP_REQUESTS).await;
         let started = Instant::now();
-        let from = i32::try_from(version).unwrap();
+        let from = i32::try_from(PREVIOUS_SCHEMA).unwrap();
         fixture.upgrade(&mut superuser, "w", from).await;
         let duration = started.elapsed();
         load.wait_for_submissions(WARM_UP_REQUESTS).await;
@@ -265,7 +267,7 @@ async fn migrate_copy_under_load(fixture: &PostgresFixture, version: usize) {
     let ((duration, rate), _) = tokio::join!(migration, calls);
     let longest_calls = clients.iter().map(|client| client.longest_call.get());
     println!(
-        "schema {version}: migrated in {duration:.1?} at {rate:.0} requests/s; the slowest call took {:.1?}",
+        "migrated in {duration:.1?} at {rate:.0} requests/s; the slowest call took {:.1?}",
         longest_calls.max().unwrap()
     );
     assert!(duration < Duration::from_secs(60));
@@ -273,23 +275,35 @@ async fn migrate_copy_under_load(fixture: &PostgresFixture, version: usize) {
         let (longest, timeout) = (client.longest_call.get(), client.call_timeout);
         assert!(
             longest < timeout,
-            "{:?} of schema {version}: a call took {longest:.1?}, but the release times out after {timeout:?}",
+            "{:?}: a call took {longest:.1?}, but the release times out after {timeout:?}",
             client.role
         );
     }
     assert_stored(&superuser, &load.submitted.take()).await;
 }
 
-/// `DOMICILE_MIGRATION_TRIES` sets the number of migrations for each released schema.
+/// `DOMICILE_MIGRATION_TRIES` sets the number of migrations.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "make soak: migrates 100,000 requests of each released schema 20 times"]
+#[ignore = "make soak: migrates 100,000 requests 20 times"]
 async fn large_ledger_migrates_under_load() {
     let tries = std::env::var("DOMICILE_MIGRATION_TRIES").map_or(20, |n| n.parse().unwrap());
+    let fixture = PostgresFixture::start(&[]).await;
+    seed_template(&fixture, PREVIOUS_SCHEMA).await;
+    for _ in 0..tries {
+        with_timeout(migrate_copy_under_load(&fixture)).await;
+    }
+}
+
+/// No statement of a migration may reach its timeout.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: migrates 100,000 requests of each released schema"]
+async fn large_ledger_migrates_from_every_release() {
     for (version, _) in RELEASED_SCHEMAS {
         let fixture = PostgresFixture::start(&[]).await;
         seed_template(&fixture, version).await;
-        for _ in 0..tries {
-            with_timeout(migrate_copy_under_load(&fixture, version)).await;
-        }
+        let mut superuser = copy_template(&fixture).await;
+        with_timeout(fixture.upgrade(&mut superuser, "w", i32::try_from(version).unwrap())).await;
+        let numbers: Vec<i64> = (0..SEEDED_REQUESTS).collect();
+        assert_stored(&superuser, &numbers).await;
     }
 }

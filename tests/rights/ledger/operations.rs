@@ -67,8 +67,8 @@ async fn resolve_without_match(fixture: &LedgerFixture, target: &str) {
 
 async fn finish_lookup(fixture: &LedgerFixture, target: &str, result: Value) {
     let sql = "SELECT worker.finish_resolutions(jsonb_build_array(to_jsonb(c) || $3::jsonb || jsonb_build_object( \
-            'identifiers', c.sealed, 'names', ARRAY['email'], 'hashes', sha256('ada')))) \
-        FROM worker.claim_operation($1, $2, 'resolve', 'w', 10, 60) c";
+            'lane', c.queue, 'identifiers', c.ciphertext, 'names', ARRAY['email'], 'hashes', sha256('ada')))) \
+        FROM worker.claim_steps($1, $2, 'resolve', 'w', 10, 60, NULL) c";
     let finished = fixture
         .superuser
         .execute(sql, &[&target, &REGION, &result])
@@ -185,9 +185,6 @@ async fn opt_out_has_steps_only_at_targets_with_rule_for_its_purposes() {
         let view = fixture.get_request(id).await;
         assert_eq!((view.state, view.steps.len()), (RequestState::Closed, 1));
         assert_eq!(view.steps[0].outcome, Some(FinalOutcome::Applied));
-        // Earlier releases cannot parse that outcome.
-        let raw = query_json(&fixture, &format!("SELECT gateway.view('{id}')")).await;
-        assert_eq!(raw["steps"][0].get("outcome"), None);
 
         let without_rule = fixture
             .submit(&opt_out(OptOutPurpose::Profiling), &targets)

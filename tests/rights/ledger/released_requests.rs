@@ -302,17 +302,25 @@ async fn assert_export_can_be_delivered(fixture: &LedgerFixture) {
     assert_eq!(fixture.state(EXPORTED).await, RequestState::Closed);
 }
 
+async fn check_upgrade(version: usize, rows: &str) {
+    let mut fixture = LedgerFixture::at_version(version).await;
+    fixture.superuser.batch_execute(rows).await.unwrap();
+    let from = i32::try_from(version).unwrap();
+    fixture
+        .postgres
+        .upgrade(&mut fixture.superuser, "w", from)
+        .await;
+    assert_requests_continue(&mut fixture).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_of_schema_36_continue_after_upgrade() {
-    with_timeout(async {
-        let mut fixture = LedgerFixture::at_version(36).await;
-        let rows = include_str!("released/36-requests.sql");
-        fixture.superuser.batch_execute(rows).await.unwrap();
-        let superuser = &mut fixture.superuser;
-        fixture.postgres.upgrade(superuser, "w", 36).await;
-        assert_requests_continue(&mut fixture).await;
-    })
-    .await;
+    with_timeout(check_upgrade(36, include_str!("released/36-requests.sql"))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_of_schema_56_continue_after_upgrade() {
+    with_timeout(check_upgrade(56, include_str!("released/56-requests.sql"))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

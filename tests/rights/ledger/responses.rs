@@ -17,7 +17,6 @@ use domicile::requests::workflow_file::LostKeys;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
-use serde_json::Value;
 use uuid::Uuid;
 
 use super::REGION;
@@ -338,13 +337,6 @@ async fn upgrade_from_version_22_tracks_only_open_requests() {
         let register = fixture.postgres.ledger("w", Role::Desk).register_page(&year, None, 10).await.unwrap();
         let dispositions: Vec<_> = register.entries.iter().map(|entry| entry.disposition).collect();
         assert_eq!(dispositions, [Disposition::Complied, Disposition::Open, Disposition::Open]);
-
-        // A desk of schema version 22 fails to parse the count of a task kind that it does not
-        // know.
-        let old_call = "SELECT desk.to_do('{carry-out}', '-infinity', $1, 10, 10) -> 'counts'";
-        let counts: Value = fixture.superuser.query_one(old_call, &[&Uuid::nil()]).await.unwrap().get(0);
-        let expected = serde_json::json!({"approve": 0, "nobody-found": 0, "carry-out": 1, "hand-over": 0, "file-again": 0});
-        assert_eq!(counts, expected);
     })
     .await;
 }

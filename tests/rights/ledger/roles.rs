@@ -105,10 +105,10 @@ async fn role_can_call_only_its_own_functions() {
                 .collect();
             assert_eq!(sorted(executable), sorted(expected_functions), "{name}");
             for sql in [
-                "SELECT gateway.read('00000000-0000-7000-8000-000000000000')",
-                "SELECT * FROM worker.claim('t', 'r', 'w', 1, 1)",
+                "SELECT gateway.view('00000000-0000-7000-8000-000000000000')",
+                "SELECT * FROM worker.claim_steps('t', 'r', 'erase', 'w', 1, 1, NULL)",
                 "SELECT worker.purge_closed_requests(1, 1)",
-                "SELECT observer.counts()",
+                "SELECT observer.census()",
                 "SELECT worker.report_batch_stats('t', 'r', 1, 1, 1, 1)",
                 "SELECT observer.demand()",
                 "SELECT desk.view('00000000-0000-7000-8000-000000000000')",
@@ -122,7 +122,7 @@ async fn role_can_call_only_its_own_functions() {
                 "CREATE TEMP TABLE t ()".to_owned(),
                 "CREATE SCHEMA s".to_owned(),
                 format!("SET ROLE \"{}\"", owner("con-sumers")),
-                "ALTER FUNCTION gateway.read(uuid) SECURITY INVOKER".to_owned(),
+                "ALTER FUNCTION gateway.view(uuid) SECURITY INVOKER".to_owned(),
                 "SELECT pg_read_file('PG_VERSION')".to_owned(),
                 "COPY (SELECT 1) TO PROGRAM 'true'".to_owned(),
             ] {

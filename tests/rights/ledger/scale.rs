@@ -64,6 +64,10 @@ const SEED_CASEWORK_SQL: &str = "\
     SELECT id, 'other', '{}', current_date, 'ada', ARRAY[substring(hashes FOR 16)], '', '' FROM ledger.request WHERE assignee = 'ada'; \
     SELECT ledger.park_steps(ARRAY(SELECT id FROM ledger.legal_hold), '{1}')";
 
+/// Reports that the erasures of the aggregated claims are done.
+const FINISH_CALL: &str = "worker.finish_steps(array_agg(jsonb_populate_record(NULL::worker.step_result, jsonb_build_object( \
+    'request', request, 'queue', queue, 'lease', lease, 'status', 'done', 'outcome', 'absent', 'evidence', '{\"rows\": 1}'::jsonb))))";
+
 /// Runs `sql` in a transaction that is rolled back. Returns each table's name, sequential scans and
 /// rows read.
 async fn measure_table_access(superuser: &mut Client, sql: &str) -> Vec<(String, i64, i64)> {
@@ -99,10 +103,10 @@ fn table_stats<'a>(stats: &'a [(String, i64, i64)], table: &str) -> &'a (String,
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn worker_plans_from_almost_empty_ledger_do_not_scan_backlog() {
     with_timeout(async {
-        const BATCH_SQL: &str = "SELECT worker.renew(array_agg(request), array_agg(lane), array_agg(lease), 30), \
-             worker.finish(array_agg(request), array_agg(lane), array_agg(lease), array_agg('done'::text), '{}', '{}', \
-                 array_agg('absent'::text), '{}', '{}', array_agg('{\"rows\": 1}'::jsonb)) \
-             FROM worker.claim('crm', 'here', 'w', 10, 30)";
+        let batch_sql = format!(
+            "SELECT worker.renew(array_agg(request), array_agg(queue), array_agg(lease), 30), {FINISH_CALL} \
+             FROM worker.claim_steps('crm', 'here', 'erase', 'w', 10, 30, NULL)"
+        );
         const BACKLOG_SQL: &str = "WITH added AS ( \
                  INSERT INTO ledger.request (id, kind, regimes, channel, state, received_at, answer_by, subject, content, epoch, \
                      wrapped_key, ciphertext, names, hashes) \
@@ -115,10 +119,10 @@ async fn worker_plans_from_almost_empty_ledger_do_not_scan_backlog() {
         superuser.batch_execute("ANALYZE ledger.request, ledger.step, ledger.closed").await.unwrap();
         // PostgreSQL caches a plan after five executions.
         for _ in 0..7 {
-            measure_table_access(&mut superuser.client, BATCH_SQL).await;
+            measure_table_access(&mut superuser.client, &batch_sql).await;
         }
         superuser.batch_execute(BACKLOG_SQL).await.unwrap();
-        let stats = measure_table_access(&mut superuser.client, BATCH_SQL).await;
+        let stats = measure_table_access(&mut superuser.client, &batch_sql).await;
         for table in ["request", "step"] {
             assert!((10..200).contains(&table_stats(&stats, table).2), "{stats:?}");
         }
@@ -137,17 +141,17 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
         superuser.batch_execute("SELECT worker.track_responses(1, true)").await.unwrap();
         let id_literal = "'00000000-0000-7000-8000-000000000001'";
         let submit_sql = format!(
-            "SELECT * FROM gateway.file(ARRAY['00000000-0000-7000-8000-ffffffffffff', {id_literal}]::uuid[], \
-             '{{deletion,deletion}}', '{{eu-gdpr,eu-gdpr}}', '{{api,api}}', '{{f,f}}', ARRAY[now(), now()], \
-             ARRAY[NULL, NULL]::timestamptz[], ARRAY[now(), now()], ARRAY[sha256('a'), sha256('a')], \
-             ARRAY[sha256('new'), sha256('1')], ARRAY[sha256('x'), sha256('x')], ARRAY[current_date, current_date], \
-             ARRAY[repeat('k', 61)::bytea, repeat('k', 61)::bytea], ARRAY[repeat('s', 93)::bytea, repeat('s', 93)::bytea], \
-             '{{email,email}}', ARRAY[sha256('a'), sha256('a')], '{{crm,cache}}', '{{here,here}}')"
+            "SELECT * FROM gateway.submit_requests( \
+                 ARRAY(SELECT jsonb_populate_record(NULL::shared.submission, to_jsonb(s)) FROM ( \
+                     SELECT id, 'deletion' kind, ARRAY['eu-gdpr'] regimes, 'api' channel, now() received_at, now() answer_by, \
+                         sha256('a') subject_hash, sha256(key::bytea) idempotency_hash, sha256('x') content_hash, current_date key_epoch, \
+                         repeat('k', 61)::bytea wrapped_key, repeat('s', 93)::bytea ciphertext, ARRAY['email'] AS names, \
+                         sha256('a') exact_hashes, ARRAY[substring(sha256('a') FOR 16)] search_hashes \
+                     FROM (VALUES ('00000000-0000-7000-8000-ffffffffffff', 'new'), ({id_literal}, '1')) given (id, key)) s), \
+                 ARRAY(SELECT jsonb_populate_record(NULL::shared.target, to_jsonb(t)) FROM ( \
+                     SELECT name, ARRAY['here'] regions, ARRAY['erase', 'export'] operations FROM unnest(ARRAY['crm', 'cache']) name) t), NULL)"
         );
-        let finish_sql = "SELECT worker.finish(array_agg(request), array_agg(lane), array_agg(lease), array_agg('done'::text), \
-             array_agg(0::float8), array_agg(NULL::text), array_agg('absent'::text), array_agg(NULL::timestamptz), \
-             array_agg(NULL::text), array_agg('{\"rows\": 1}'::jsonb)) \
-             FROM public.held";
+        let finish_sql = format!("SELECT {FINISH_CALL} FROM public.held");
         // Run before and after ANALYZE: a plan that was made for empty tables must not persist.
         for analyzed in [false, true] {
             if analyzed {
@@ -155,18 +159,18 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
             }
             superuser.batch_execute(
                 "DROP TABLE IF EXISTS public.held; \
-                 CREATE TABLE public.held AS SELECT * FROM worker.claim('crm', 'here', 'w', 50, 3600)",
+                 CREATE TABLE public.held AS SELECT * FROM worker.claim_steps('crm', 'here', 'erase', 'w', 50, 3600, NULL)",
             )
             .await
             .unwrap();
             for (case, sql, request, step, closed) in [
-                ("claim", "SELECT * FROM worker.claim('crm', 'here', 'w', 50, 30)", 60, 160, 0),
-                ("empty claim", "SELECT * FROM worker.claim('cache', 'here', 'w', 50, 30)", 0, 0, 0),
+                ("claim", "SELECT * FROM worker.claim_steps('crm', 'here', 'erase', 'w', 50, 30, NULL)", 60, 160, 0),
+                ("empty claim", "SELECT * FROM worker.claim_steps('cache', 'here', 'erase', 'w', 50, 30, NULL)", 0, 0, 0),
                 // With response tracking, each of the 50 requests reads back its own closed row.
-                ("finish", finish_sql, 300, 300, 50),
+                ("finish", &finish_sql, 300, 300, 50),
                 ("submit", &submit_sql, 20, 10, 10),
                 ("read", &format!("SELECT gateway.view({id_literal})"), 2, 2, 1),
-                ("withdraw", &format!("SELECT gateway.withdraw({id_literal})"), 5, 10, 1),
+                ("withdraw", &format!(r#"SELECT gateway.act({id_literal}, 'ben', '{{"act": "withdraw"}}')"#), 5, 10, 1),
                 (
                     "list",
                     "SELECT * FROM gateway.list_open('{awaiting-approval,open}', 'infinity', '-infinity', \
@@ -185,7 +189,7 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
                 ),
                 (
                     "list tasks",
-                    "SELECT desk.tasks('{approve,nobody-found,carry-out,hand-over,file-again,acknowledge,respond}', '-infinity', \
+                    "SELECT desk.task_page('{approve,nobody-found,carry-out,hand-over,file-again,acknowledge,respond}', '-infinity', \
                      '00000000-0000-0000-0000-000000000000', 50, 1000)",
                     0,
                     0,
@@ -193,7 +197,7 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
                 ),
                 (
                     "list at the desk",
-                    "SELECT desk.list_open('{awaiting-approval,open,in-review,ready}', NULL, 'infinity', '-infinity', \
+                    "SELECT desk.open_page('{awaiting-approval,open,in-review,ready}', NULL, 'infinity', '-infinity', \
                      '00000000-0000-0000-0000-000000000000', 50)",
                     150,
                     120,
@@ -201,7 +205,7 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
                 ),
                 (
                     "list of corrections",
-                    "SELECT desk.list_open('{open,in-review}', 'correction', 'infinity', '-infinity', \
+                    "SELECT desk.open_page('{open,in-review}', 'correction', 'infinity', '-infinity', \
                      '00000000-0000-0000-0000-000000000000', 50)",
                     0,
                     0,
@@ -209,14 +213,14 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
                 ),
                 (
                     "list recently closed requests",
-                    "SELECT desk.list_closed('{closed,withdrawn}', NULL, 'infinity', 'ffffffff-ffff-ffff-ffff-ffffffffffff', 50, 50)",
+                    "SELECT desk.closed_page('{closed,withdrawn}', NULL, 'infinity', 'ffffffff-ffff-ffff-ffff-ffffffffffff', 50, 50)",
                     0,
                     0,
                     110,
                 ),
                 (
                     "list closed corrections",
-                    "SELECT desk.list_closed('{closed,withdrawn}', 'correction', 'infinity', 'ffffffff-ffff-ffff-ffff-ffffffffffff', 50, 50)",
+                    "SELECT desk.closed_page('{closed,withdrawn}', 'correction', 'infinity', 'ffffffff-ffff-ffff-ffff-ffffffffffff', 50, 50)",
                     0,
                     0,
                     0,
@@ -248,7 +252,7 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
                 }
             }
             // The counts read all open requests and no closed ones.
-            let stats = measure_table_access(&mut superuser.client, "SELECT observer.counts()").await;
+            let stats = measure_table_access(&mut superuser.client, "SELECT observer.census()").await;
             assert_eq!((table_stats(&stats, "closed").1, table_stats(&stats, "closed").2), (0, 0));
             assert!(table_stats(&stats, "step").2 <= 110_000);
         }
@@ -263,9 +267,7 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closing_a_deletion_finds_the_subjects_export_by_index() {
     with_timeout(async {
-        const FINISH_SQL: &str = "SELECT worker.finish(array_agg(request), array_agg(lane), array_agg(lease), array_agg('done'::text), \
-                 '{}', '{}', array_agg('absent'::text), '{}', '{}', array_agg('{\"rows\": 1}'::jsonb)) \
-             FROM worker.claim('crm', 'here', 'w', 50, 30)";
+        let finish_sql = format!("SELECT {FINISH_CALL} FROM worker.claim_steps('crm', 'here', 'erase', 'w', 50, 30, NULL)");
         let fixture = PostgresFixture::start(&[("autovacuum", "off")]).await;
         let mut superuser = fixture.create_ledger("w").await;
         seed_requests(&superuser, 0, 0, 5_000, 0).await;
@@ -273,7 +275,7 @@ async fn closing_a_deletion_finds_the_subjects_export_by_index() {
         let add_exports = "UPDATE ledger.request SET kind = 'access' WHERE id > '00000000-0000-7000-8000-000000000800'";
         for setup in [add_exports, "ANALYZE"] {
             superuser.batch_execute(setup).await.unwrap();
-            let stats = measure_table_access(&mut superuser.client, FINISH_SQL).await;
+            let stats = measure_table_access(&mut superuser.client, &finish_sql).await;
             for (table, expected) in [("request", 50..=500), ("subject_index", 50..=100)] {
                 let (_, scans, rows) = table_stats(&stats, table);
                 assert!(*scans == 0 && expected.contains(rows), "{stats:?}");

@@ -239,10 +239,9 @@ async fn previous_release_can_use_current_schema() {
         let superuser = fixture.create_ledger("w").await;
         let sql = "SELECT compatible_since FROM shared.version()";
         let required: i32 = superuser.query_one(sql, &[]).await.unwrap().get(0);
-        let [.., (released, _)] = RELEASED_SCHEMAS;
         assert!(
-            usize::try_from(required).unwrap() <= released,
-            "clients of the latest release, with schema version {released}, would stop working"
+            usize::try_from(required).unwrap() <= PREVIOUS_SCHEMA,
+            "clients of the latest release, with schema version {PREVIOUS_SCHEMA}, would stop working"
         );
     })
     .await;

@@ -341,43 +341,27 @@ async fn settling_clears_failure_and_moved_target_reports_its_failure() {
     .await;
 }
 
-/// Rules can change together with an upgrade, and workers of the previous release do not report
-/// which rules they used.
+/// Ledgers of schema version 5 did not store the rules under which a step finished.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn older_worker_result_counts_only_after_rules_have_propagated() {
+async fn step_without_rules_digest_is_repeated() {
     with_timeout(async {
         let fixture = LedgerFixture::new().await;
         let targets = two_targets();
         let id = fixture.submit(&unique_deletion(false), &targets).await;
-        let finish_as_older_worker = async || {
-            let claimed = claim_steps(&fixture.worker, "a", 1).await;
-            let step = FinishedStep {
-                rules_digest: None,
-                ..step_result(
-                    &claimed[0],
-                    AttemptResult::Done(FinalOutcome::Absent, found_evidence(None)),
-                )
-            };
-            fixture.report_result(step).await;
-        };
-        finish_as_older_worker().await;
+        assert_eq!(fixture.finish_steps("a", Some(true)).await, 1);
+        let forget_digest = "UPDATE ledger.step SET rules = NULL";
+        fixture
+            .superuser
+            .batch_execute(forget_digest)
+            .await
+            .unwrap();
         fixture.worker.publish_targets(1, &targets).await.unwrap();
         assert_eq!(fixture.finish_steps("b", Some(false)).await, 1);
         assert_eq!(
             fixture.get_request(id).await.steps[0].state,
             StepState::Ready
         );
-
-        // The worker may still have the old rules. The step is delayed, so that the worker does not
-        // claim it in a loop.
-        finish_as_older_worker().await;
-        let step = &fixture.get_request(id).await.steps[0];
-        assert_eq!(step.state, StepState::Waiting);
-        assert!(step.due_at.unwrap() > Timestamp::now() + Duration::from_secs(60));
-        let sql = "UPDATE ledger.target SET rules_changed_at = rules_changed_at - interval '2 minutes'; \
-                   UPDATE ledger.step SET due_at = now() WHERE state = 'waiting'";
-        fixture.superuser.batch_execute(sql).await.unwrap();
-        finish_as_older_worker().await;
+        assert_eq!(fixture.finish_steps("a", Some(true)).await, 1);
         assert_eq!(fixture.state(id).await, RequestState::Closed);
     })
     .await;
@@ -433,7 +417,7 @@ async fn erasure_in_retired_target_counts_as_match() {
         let fixture = LedgerFixture::new().await;
         let targets = two_targets();
         let cases = [
-            // The evidence format of the previous release.
+            // The evidence format of schema version 5.
             (
                 json!({"erased": [{"rows": {"a": 1}}]}),
                 RequestState::Closed,

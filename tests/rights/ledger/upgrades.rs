@@ -1,5 +1,5 @@
-//! Tests upgrades from the schemas of earlier releases: the result equals a new ledger, the data is
-//! preserved, and the clients of those releases keep working.
+//! Tests upgrades from the schemas of earlier releases: the result equals a new ledger, and the
+//! data is preserved.
 
 use domicile::api::names::rights::{Role, database};
 use domicile::ledger::migrate::SCHEMA_VERSION;
@@ -11,66 +11,10 @@ use tokio_postgres::Client;
 
 use super::fixture::*;
 use super::ledger_fixture::found_evidence;
-use super::released_clients::{PUBLISH_TARGETS_SQL, erase_sql, execute, submit_sql};
+use super::released_ledgers::{erase_sql, execute, publish_targets_sql, submit_sql};
 use super::{LEASE_DURATION, REGION, step_result};
 use crate::claiming::Claiming as _;
 use crate::with_timeout;
-
-/// The SQL functions that each release calls, by schema version (commits 1344a96, 79ec0e4,
-/// 19dc5ed and 62968f6f). `compatible_since` guarantees that they still exist. Operators call
-/// `observer.tally` only if `observer.census` is missing.
-const FUNCTIONS_BY_RELEASE: [(usize, &str); 4] = [
-    (
-        5,
-        "gateway.approve gateway.extend gateway.file gateway.list_ended gateway.list_open gateway.read gateway.withdraw \
-         observer.counts shared.version worker.claim worker.finish worker.forget worker.renew",
-    ),
-    (
-        11,
-        "gateway.accept gateway.approve gateway.archive gateway.conclude gateway.extend gateway.list_ended \
-         gateway.list_open gateway.pieces gateway.retire gateway.retry gateway.supersede gateway.view gateway.withdraw \
-         observer.census observer.demand observer.targets shared.version worker.adopt worker.claim worker.claim_export \
-         worker.conclude worker.deliver worker.expire worker.forget worker.give_up worker.hurry worker.keep worker.pace \
-         worker.renew worker.report worker.tell",
-    ),
-    (
-        22,
-        "desk.act desk.act_on_several desk.archive desk.ended desk.fetch desk.figures desk.found desk.look desk.open \
-         desk.permit desk.person desk.pieces desk.record desk.register desk.sample desk.search desk.stopped desk.take_in \
-         desk.to_do desk.view gateway.act gateway.archive gateway.list_ended gateway.list_open gateway.pieces \
-         gateway.record gateway.retire gateway.take_in gateway.view observer.census observer.demand observer.head \
-         observer.omissions observer.sign observer.targets shared.version worker.accept worker.adopt \
-         worker.claim worker.claim_export worker.conclude worker.deliver worker.expire worker.forget worker.give_up \
-         worker.hurry worker.keep worker.pace worker.renew worker.resume worker.survey worker.tell",
-    ),
-    (
-        36,
-        "desk.act desk.act_on_several desk.archive desk.audit_page desk.ended desk.fetch desk.figures desk.find_by_id_suffix \
-         desk.found desk.look desk.open desk.overview desk.permit desk.person desk.pieces desk.register desk.sample desk.search \
-         desk.stopped desk.submit desk.tasks desk.view gateway.act gateway.act_tracked gateway.archive gateway.audit_page \
-         gateway.list_ended gateway.list_open gateway.look_up gateway.opt_in gateway.pieces gateway.register_hash_key \
-         gateway.retire gateway.submit gateway.view observer.adopt observer.adopt_operations observer.are_keys_pinned \
-         observer.census observer.demand observer.head observer.omissions observer.pin_keys observer.rules_digests observer.sign \
-         observer.sign_for_cluster observer.targets shared.require_pinned_keys shared.version staff.add_note \
-         staff.assign staff.assigned_requests staff.case_files staff.complete_tasks staff.confirm_targets staff.enter_correction \
-         staff.export_queue staff.has_any_identifier staff.legal_holds staff.log_access staff.place_hold staff.record_exception \
-         staff.release_hold staff.request_key staff.review_hold staff.select_accounts staff.tasks staff.upload_export \
-         worker.accept worker.adopt worker.adopt_operations worker.claim worker.claim_contacts worker.claim_export \
-         worker.claim_notices worker.claim_operation worker.conclude worker.deliver worker.expire worker.find_partial_erasure \
-         worker.finish_notices worker.finish_resolutions worker.forget worker.give_up worker.hurry worker.keep \
-         worker.outdated_hold_keys worker.pace worker.renew worker.replace_contacts worker.replace_hold_key \
-         worker.resolution_history worker.resume worker.sample_load worker.survey worker.tell worker.track_responses",
-    ),
-];
-
-/// Returns the parameter and result types of the named functions.
-async fn signatures(superuser: &Client, names: &[&str]) -> Vec<String> {
-    let sql = "SELECT concat_ws(' ', p.oid::regprocedure, pg_get_function_result(p.oid)) \
-         FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
-         WHERE concat_ws('.', nspname, proname) = ANY ($1::text[]) ORDER BY 1";
-    let rows = superuser.query(sql, &[&names]).await.unwrap();
-    rows.iter().map(|row| row.get(0)).collect()
-}
 
 /// Returns the schema dump of a workflow's database, without the workflow's name.
 async fn dump_schema(fixture: &PostgresFixture, workflow: &str) -> String {
@@ -89,19 +33,17 @@ async fn upgraded_schema_equals_new_schema() {
         let fixture = PostgresFixture::start(&[]).await;
         let new_ledger = fixture.create_ledger("new").await;
         let expected = dump_schema(&fixture, "new").await;
-        assert!(expected.contains("CREATE FUNCTION worker.conclude("));
-        for (version, functions) in FUNCTIONS_BY_RELEASE {
+        assert!(expected.contains("CREATE FUNCTION worker.finish_steps("));
+        for (version, _) in RELEASED_SCHEMAS {
             let workflow = format!("of-{version}");
             let mut superuser = fixture.create_ledger_at_version(&workflow, version).await;
-            let functions: Vec<&str> = functions.split_whitespace().collect();
-            let before = signatures(&superuser, &functions).await;
-            assert_eq!(before.len(), functions.len(), "{before:?}");
             let from = i32::try_from(version).unwrap();
             // Add an obsolete function, one with another result type, and one with another
             // parameter name.
             superuser.batch_execute(&format!(
                 "SET ROLE \"rights-{workflow}-owner\"; \
                  CREATE FUNCTION worker.gone(integer) RETURNS integer LANGUAGE sql AS 'SELECT 1'; \
+                 DROP FUNCTION IF EXISTS ledger.omission_name, worker.resume_blocked_requests; \
                  CREATE FUNCTION ledger.omission_name(finding jsonb) RETURNS jsonb LANGUAGE sql AS 'SELECT $1'; \
                  CREATE FUNCTION worker.resume_blocked_requests(number integer) RETURNS integer LANGUAGE sql AS 'SELECT 1'; \
                  RESET ROLE"
@@ -114,7 +56,6 @@ async fn upgraded_schema_equals_new_schema() {
                 assert_eq!(a, b, "line {line} of a ledger of version {version}");
             }
             assert_eq!(upgraded.len(), expected.len());
-            assert_eq!(signatures(&superuser, &functions).await, before);
         }
         // The migration creates the functions without checking their bodies, because they refer to
         // each other. Recreate them here with the check enabled.
@@ -137,7 +78,7 @@ async fn upgraded_schema_equals_new_schema() {
 /// can finish.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_continue_after_upgrade() {
-    for (version, _) in FUNCTIONS_BY_RELEASE {
+    for (version, _) in RELEASED_SCHEMAS {
         check_upgrade_from(version).await;
     }
 }
@@ -146,6 +87,7 @@ async fn check_upgrade_from(version: usize) {
     with_timeout(async {
         let fixture = PostgresFixture::start(&[]).await;
         let mut superuser = fixture.create_ledger_at_version("w", version).await;
+        // Each of these schemas has the functions of version 5.
         let uuid = |n: u32| format!("00000000-0000-7000-8000-00000000000{n}");
         let ids = (1..=5).map(uuid).collect::<Vec<_>>().join(",");
         let repeat = |value: &str| [value; 5].join(",");
@@ -195,9 +137,6 @@ async fn check_upgrade_from(version: usize) {
             .await
             .unwrap();
 
-        let old_session = fixture.superuser(&database("w")).await;
-        let read_statement = old_session.prepare("SELECT gateway.read($1) ->> 'state'").await.unwrap();
-
         fixture.upgrade(&mut superuser, "w", i32::try_from(version).unwrap()).await;
         let (gateway, worker) = (fixture.ledger("w", Role::Gateway), fixture.ledger("w", Role::Worker));
         let states = async || {
@@ -213,9 +152,6 @@ async fn check_upgrade_from(version: usize) {
         let first: uuid::Uuid = uuid(1).parse().unwrap();
         let evidence = gateway.get_request(first).await.unwrap().unwrap().steps.remove(0).evidence;
         assert_eq!(evidence.unwrap()["erased"], json!([{"rows": 0}]));
-        // An older gateway's prepared statement still works after the upgrade.
-        let state: String = old_session.query_one(&read_statement, &[&first]).await.unwrap().get(0);
-        assert_eq!(state, "closed");
         // A search for the data subject finds all five requests.
         let hash: Vec<u8> = superuser.query_one("SELECT sha256('a')", &[]).await.unwrap().get(0);
         let console = fixture.ledger("w", Role::Desk);
@@ -258,7 +194,7 @@ async fn upgrade_records_superseded_deletions_as_partial_erasures() {
             let fail_step = "SELECT worker.conclude(ARRAY[request], ARRAY[lane], ARRAY[lease], '{retry}', '{0}', '{identifier}', \
                 NULL, NULL, NULL, NULL, NULL, '{r}') FROM worker.claim('b', 'here', 'w', 1, 600)";
             for (sql, number) in [
-                (PUBLISH_TARGETS_SQL, 0),
+                (publish_targets_sql(version).as_str(), 0),
                 (&submit_sql(version, 1), 1),
                 (&submit_sql(version, 1), 2),
                 (&erase_sql(version, "a", 2), 0),

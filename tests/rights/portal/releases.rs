@@ -31,7 +31,7 @@ async fn query(portal: &PortalFixture<'_>, sql: &str) -> Value {
 async fn pending(portal: &PortalFixture<'_>) -> Value {
     let sql = "ARRAY[desk.task_page('{hand-over}', '-infinity', gen_random_uuid(), 9, 9) #> '{counts,hand-over}', \
         observer.census() #> '{requests,0,overdue}', desk.overview(1, 9) -> 'overdue', \
-        to_jsonb(jsonb_array_length(desk.list_open('{ready}', NULL, now(), '-infinity', gen_random_uuid(), 9)))]";
+        to_jsonb(jsonb_array_length(desk.open_page('{ready}', NULL, now(), '-infinity', gen_random_uuid(), 9)))]";
     query(portal, sql).await
 }
 
@@ -90,15 +90,6 @@ async fn only_a_release_that_was_sent_counts_as_the_response() {
         assert!(
             unconfirmed.text.contains("never downloaded"),
             "{unconfirmed:?}"
-        );
-        // A gateway of an earlier release would serve what staff left out.
-        assert_eq!(
-            query(
-                &portal,
-                &format!("SELECT count(*) FROM gateway.archive('{id}')")
-            )
-            .await,
-            0
         );
 
         assert_eq!(
@@ -232,10 +223,8 @@ async fn released_exports_survive_upgrades_and_key_changes_and_expire() {
         let mut superuser = ledger.superuser().await;
         let transaction = superuser.transaction().await.unwrap();
         transaction.batch_execute(&format!("SELECT ledger.release_export('{ignored}')")).await.unwrap();
-        for (claim, expected) in [("claim_notices(9)", 0), ("claim_letters(9, true)", 1)] {
-            let sql = format!("SELECT FROM worker.{claim} WHERE letter = 'release'");
-            assert_eq!(transaction.query(&sql, &[]).await.unwrap().len(), expected);
-        }
+        let claim = "SELECT FROM worker.claim_letters(9) WHERE letter = 'release'";
+        assert_eq!(transaction.query(claim, &[]).await.unwrap().len(), 1);
         let late_result = format!(
             "SELECT ledger.revoke_release('{ignored}'); \
              SELECT worker.finish_notices('[{{\"request\": \"{ignored}\", \"letter\": \"release\", \"state\": \"accepted\"}}]')"

@@ -174,7 +174,9 @@ async fn measure_reaction_time(
         let id = response.body["id"].as_str().context("no id")?;
         // Use the ledger's timestamp, because starting psql in a pod takes seconds when ten run at
         // once. All nodes share the host's clock.
-        let sql = format!("SELECT gateway.approve('{id}') || ' ' || clock_timestamp()");
+        let sql = format!(
+            "SELECT gateway.act('{id}', NULL, jsonb_build_object('act', 'approve')) || ' ' || clock_timestamp()"
+        );
         let output = query_ledger_in_store(scope, STORE, name, &sql).await?;
         let timestamp = output.strip_prefix("changed ");
         Ok(timestamp.with_context(|| output.clone())?.parse()?)
