@@ -156,9 +156,7 @@ pub fn restricting_key_findings(graph: &RuleGraph<'_>) -> Vec<Finding> {
 }
 
 fn omission(object: String, detail: String) -> Finding {
-    Finding::new(Severity::Omission, detail)
-        .with_object(object)
-        .deferrable()
+    Finding::new(Severity::Omission, detail).with_object(object)
 }
 
 /// Formats the columns of a key as a `follow` or `referencedBy` map that names `table`.
@@ -241,12 +239,7 @@ fn uncovered_child(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> Option<Findin
         "rows of {child} refer to {parent} by {columns}, and are not erased when the data subject's row in {parent} is {outcome}: {}",
         follow_remedy(graph, key)
     );
-    let finding = omission(omission_name(graph, key), detail);
-    Some(if is_unenforced {
-        finding.deferrable_since_49()
-    } else {
-        finding
-    })
+    Some(omission(omission_name(graph, key), detail))
 }
 
 /// Returns an omission if the row that a data subject's row refers to by `key` may hold personal

@@ -23,13 +23,7 @@ pub fn apply(reach: &Reach<'_>, findings: &mut Vec<Finding>) {
     let omissions = gaps
         .iter()
         .filter_map(|gap| find_omission(reach, gap, &names));
-    merge_omissions(
-        findings,
-        check_triggers(reach)
-            .into_iter()
-            .chain(omissions)
-            .map(Finding::deferrable_since_49),
-    );
+    merge_omissions(findings, check_triggers(reach).into_iter().chain(omissions));
 
     let mut references = Vec::new();
     if let Some(subject) = reach.subject_table() {

@@ -89,6 +89,7 @@ const MIGRATIONS: &[Migration] = &[
     (55, "release_links", include_str!("migrations/0055_release_links.sql")),
     (56, "erasures_in_progress", ""),
     (57, "safe_defaults", ""),
+    (58, "no_deferred_findings", include_str!("migrations/0058_no_deferred_findings.sql")),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

@@ -628,15 +628,11 @@ CREATE TABLE ledger.target (
     rules_changed_at timestamp with time zone NOT NULL,
     -- When the target was added to this table.
     since timestamp with time zone NOT NULL DEFAULT now(),
-    -- The digest at the upgrade to version 23. While it is current, deferrable omissions block nothing.
-    rules_before_upgrade text,
     operations text[] NOT NULL DEFAULT '{erase,export}'::text[],
     -- The opt-out purposes that the target applies.
     purposes text[] NOT NULL DEFAULT '{}'::text[],
     -- When workers last found a different system under this name. Null if never.
     system_changed_at timestamp with time zone,
-    -- Like rules_before_upgrade, for the findings that version 49 introduced.
-    rules_before_49 text,
     PRIMARY KEY (name),
     CHECK (name <> ''::text)
 );

@@ -373,11 +373,6 @@ pub struct Finding {
     pub about: Option<String>,
     /// The problem, its location and its remedy. May name objects, but never contains data values.
     pub detail: String,
-    /// Whether the omission is of a kind that ledger schema 22 and earlier did not detect. Requests
-    /// can close despite such an omission until the target's rules change, so that an upgrade does
-    /// not stop them. See [`Acceptance::PENDING_REVIEW`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub deferrable: bool,
     /// Whether the ledger starts no erasure at the target until the omission is resolved or
     /// accepted. Set if an erasure would remove the only link from the data subject to the omitted
     /// rows, so that a later rule could not find them.
@@ -387,9 +382,6 @@ pub struct Finding {
         skip_serializing_if = "std::ops::Not::not"
     )]
     pub blocks_erasure: bool,
-    /// For a deferrable omission that a later ledger schema than 23 introduced, that version.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub since: Option<i32>,
     /// The data map's statement about the omission, which accepts it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub declared: Option<Acceptance>,
@@ -407,26 +399,10 @@ impl Finding {
             severity,
             about: None,
             detail: detail.into(),
-            deferrable: false,
             blocks_erasure: false,
-            since: None,
             declared: None,
             suspected: false,
         }
-    }
-
-    /// Marks the finding as [deferrable](Self#structfield.deferrable).
-    #[must_use]
-    pub fn deferrable(mut self) -> Self {
-        self.deferrable = true;
-        self
-    }
-
-    /// Makes the finding deferrable for the targets that existed before ledger schema 49.
-    #[must_use]
-    pub fn deferrable_since_49(mut self) -> Self {
-        self.since = Some(49);
-        self.deferrable()
     }
 
     /// Returns the name by which the omission is accepted: the object's name, or else `detail`,
@@ -490,10 +466,6 @@ pub struct Acceptance {
 }
 
 impl Acceptance {
-    /// The reason that the ledger reports for a deferred omission (see `Finding::deferrable`),
-    /// which no user has accepted. Requests close and their evidence lists the omission, but it
-    /// still awaits an administrator's decision.
-    pub const PENDING_REVIEW: &'static str = "PendingReview";
     /// The reason for a place that the data map declares as `Possible`.
     pub const POSSIBLE_DATA: &'static str = "PossibleData";
 }

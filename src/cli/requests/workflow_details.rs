@@ -237,11 +237,6 @@ fn write_findings(out: &mut TerminalText, counts: &RequestCounts) {
         let severity = match (finding.weight.as_str(), &finding.accepted, &finding.about) {
             _ if is_pending_grant(&finding.detail) => "pending".to_owned(),
             ("fails", ..) => "error".to_owned(),
-            ("leaves-out", _, Some(about)) if finding.is_pending_review() => {
-                format!(
-                    "omission {about} (pending review; blocks no request until the rules change)"
-                )
-            }
             ("leaves-out", Some(accepted), _) => {
                 format!("accepted omission ({})", format_acceptance(accepted))
             }

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::coverage::{self, ColumnsByTable};
 use crate::rule_graph::{KeyConstraint, OnDelete};
+use domicile_requests::model::Severity;
 
 fn resolve_rules(keys: &str, rules: &Value) -> Result<Vec<RuleJoins>, JoinError> {
     with_graph(keys, rules, resolve)
@@ -318,8 +319,8 @@ fn reports_cleared_column_that_may_identify_the_owner() {
         let findings = with_graph(keys, &rules, |graph| {
             coverage::findings(graph, &ColumnsByTable::new())
         });
-        let deferrable = findings.iter().filter(|finding| finding.deferrable);
-        let names: Vec<&str> = deferrable.filter_map(|f| f.about.as_deref()).collect();
+        let omissions = findings.iter().filter(|f| f.severity == Severity::Omission);
+        let names: Vec<&str> = omissions.filter_map(|f| f.about.as_deref()).collect();
         assert_eq!(names, expected, "{rules}");
     }
 }

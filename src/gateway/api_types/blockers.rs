@@ -28,8 +28,8 @@ pub struct Omission {
 #[schema(as = Acceptance)]
 pub struct Acceptance {
     /// Why the omission was accepted: `NoPersonalData` (the omitted object holds no data on the workflow's data subjects), `ErasedSeparately`
-    /// (the data is erased by other means) or `Retained` (the data is retained deliberately). `PendingReview` means that a Domicile
-    /// upgrade revealed the omission, and an administrator has not yet added a rule for it or accepted it.
+    /// (the data is erased by other means) or `Retained` (the data is retained deliberately). `PendingReview` appears only in
+    /// requests that an earlier release finished, and means that no user had accepted the omission.
     #[schema(example = "NoPersonalData")]
     pub reason: String,
     /// The explanation given by the user who accepted the omission.

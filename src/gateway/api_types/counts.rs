@@ -151,22 +151,10 @@ pub struct RuleFindingSummary {
 
 impl RuleFindingSummary {
     /// Returns whether the finding needs action. A finding needs action until a user accepts it.
-    /// The automatic acceptance `PendingReview` does not count. Findings of severity `advice` need
-    /// no action.
+    /// Findings of severity `advice` need no action.
     #[must_use]
     pub fn needs_action(&self) -> bool {
-        self.weight != "advice" && (self.accepted.is_none() || self.is_pending_review())
-    }
-
-    /// Returns whether an upgrade of Domicile revealed this omission. Such an omission does not
-    /// keep requests from finishing, although no user has accepted it.
-    #[must_use]
-    pub fn is_pending_review(&self) -> bool {
-        let reason = self
-            .accepted
-            .as_ref()
-            .map(|accepted| accepted.reason.as_str());
-        reason == Some(domicile_requests::model::Acceptance::PENDING_REVIEW)
+        self.weight != "advice" && self.accepted.is_none()
     }
 }
 

@@ -108,8 +108,6 @@ COMMENT ON COLUMN ledger.target.regions IS 'The regions whose workers may proces
 COMMENT ON COLUMN ledger.target.queue IS 'The erasure queue for the current regions, from which the queues of other operations are found.';
 COMMENT ON COLUMN ledger.target.rules IS 'A digest of the rules, which say what data the target erases or exports.';
 COMMENT ON COLUMN ledger.target.since IS 'When the target was added to this table.';
-COMMENT ON COLUMN ledger.target.rules_before_49 IS 'Like rules_before_upgrade, for the findings that version 49 introduced.';
-COMMENT ON COLUMN ledger.target.rules_before_upgrade IS 'The digest at the upgrade to version 23. While it is current, deferrable omissions block nothing.';
 COMMENT ON COLUMN ledger.target.purposes IS 'The opt-out purposes that the target applies.';
 COMMENT ON COLUMN ledger.target.system_changed_at IS 'When workers last found a different system under this name. Null if never.';
 COMMENT ON COLUMN ledger.target_system.source IS 'Identifies the source of the credentials with which workers reach the system.';

@@ -19,9 +19,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     WHERE f.kind = 'uncovered-identifiers' AND t.regions <> '{}' GROUP BY 1, 2
 $$;
 
--- Rebuilds ledger.omission from the acceptances and the current targets' findings of weight `leaves-out`. A
--- `deferrable` finding comes from a check that an upgrade added. It counts as accepted until the target's rules change,
--- so that the upgrade stalls no request. Of duplicates, an accepted one wins, then one that is not deferrable.
+-- Rebuilds ledger.omission from the acceptances and the current targets' findings of weight `leaves-out`. Of
+-- duplicates, an accepted one wins.
 -- A finding that the target's data map has `declared` carries its own justification.
 CREATE OR REPLACE FUNCTION ledger.rebuild_omissions() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -31,17 +30,14 @@ BEGIN
     LOCK TABLE ledger.omission IN SHARE ROW EXCLUSIVE MODE;
     WITH reported AS (
         SELECT DISTINCT ON (f.target, entry.name) f.target, entry.name, entry.item ->> 'detail' AS detail,
-               coalesce(entry.item -> 'declared', a.justification, CASE WHEN entry.item @> '{"deferrable": true}'
-                   AND t.rules = CASE entry.item ->> 'since' WHEN '49' THEN t.rules_before_49 ELSE t.rules_before_upgrade END THEN
-                   '{"reason": "PendingReview", "because": "found by an upgrade of Domicile, and not reviewed yet"}'::jsonb END) AS accepted
+               coalesce(entry.item -> 'declared', a.justification) AS accepted
         FROM ledger.all_findings() f
-        LEFT JOIN ledger.target t ON t.name = f.target
         CROSS JOIN LATERAL (SELECT item, ledger.omission_name(item) AS name FROM jsonb_array_elements(f.findings) AS j (item)) entry
         -- An acceptance can quote the finding's name or its text.
         LEFT JOIN ledger.acceptance a ON a.target = f.target
             AND a.omission IN (entry.name, left(entry.item ->> 'detail', 500))
         WHERE entry.item ->> 'weight' = 'leaves-out' AND NOT ledger.is_retired_target(f.target)
-        ORDER BY f.target, entry.name, a.justification IS NULL AND NOT entry.item ? 'declared', entry.item ? 'deferrable', entry.item ->> 'detail', a.omission),
+        ORDER BY f.target, entry.name, a.justification IS NULL AND NOT entry.item ? 'declared', entry.item ->> 'detail', a.omission),
     deleted AS (
         DELETE FROM ledger.omission o
         WHERE NOT EXISTS (SELECT FROM reported r WHERE r.target = o.target AND r.name = o.name) RETURNING 1),

@@ -96,8 +96,8 @@ pub fn rules_complete_condition(observed: &ObservedState) -> ConditionDraft {
             "the coverage scan results are unknown because the operator has not read the ledger yet; see the BacklogKnown condition",
         );
     }
-    let (mut unaccepted, mut accepted_omissions, mut blocks_requests) =
-        (Vec::new(), Vec::new(), false);
+    let mut unaccepted = Vec::new();
+    let mut accepted_omissions = Vec::new();
     // A declaration also accepts the content scan's finding of the same name.
     let declared = findings(observed, Severity::Omission).filter(|(_, f)| f.declared.is_some());
     let declared =
@@ -110,10 +110,7 @@ pub fn rules_complete_condition(observed: &ObservedState) -> ConditionDraft {
                 "{} in target {target} (reason: {})",
                 accepted.omission, accepted.reason
             )),
-            None => {
-                blocks_requests |= !finding.deferrable;
-                unaccepted.push(format_finding(target, finding));
-            }
+            None => unaccepted.push(format_finding(target, finding)),
         }
     }
     let unmatched_note = format_list(unmatched_acceptances(observed))
@@ -122,15 +119,10 @@ pub fn rules_complete_condition(observed: &ObservedState) -> ConditionDraft {
         })
         .unwrap_or_default();
     if let Some(unaccepted) = format_list(unaccepted) {
-        let consequence = if blocks_requests {
-            "Privacy requests stay open until each omission (data that the rules do not cover) has a rule or is accepted in \
-             spec.acceptedOmissions"
-        } else {
-            "These omissions were first detected after an upgrade of Domicile. They are listed in the evidence, but do not keep \
-             requests open until the target's rules next change. Add rules for these omissions, or accept them in \
-             spec.acceptedOmissions"
-        };
-        let error_message = format!("{unaccepted}. {consequence}{unmatched_note}");
+        let error_message = format!(
+            "{unaccepted}. Privacy requests stay open until each omission (data that the rules do not cover) has a rule or is \
+             accepted in spec.acceptedOmissions{unmatched_note}"
+        );
         return ConditionDraft::new(kind, false, reasons::RULES_LEAVE_OUT, error_message);
     }
     let mut message = match format_list(accepted_omissions) {

@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use domicile_api::rights_workflow::Backlog;
 use domicile_ledger::{LedgerCounts, StepCount};
 use domicile_requests::content_scan::ScanStatus;
-use domicile_requests::model::{Acceptance, Finding, Severity};
+use domicile_requests::model::{Finding, Severity};
 use domicile_requests::view::FailureSummary;
 
 /// The number of consecutive failed reads after which the previous result is stale. Fewer are
@@ -134,15 +134,7 @@ impl From<&LedgerCounts> for LedgerSummary {
             findings: counts
                 .findings
                 .iter()
-                .map(|f| {
-                    let reason = f.accepted.as_ref().map(|accepted| accepted.reason.as_str());
-                    let finding = Finding {
-                        // From here on, the flag means that the ledger actually defers the finding.
-                        deferrable: reason == Some(Acceptance::PENDING_REVIEW),
-                        ..f.finding.clone()
-                    };
-                    (f.target.clone(), finding)
-                })
+                .map(|f| (f.target.clone(), f.finding.clone()))
                 .collect(),
         }
     }

@@ -308,13 +308,6 @@ async fn reports_foreign_keys_to_anonymized_row() {
             json!({"table": "users", "where": {"id": "customerId"}, "clearColumns": ["email"]});
         let connector = server.connector(&json!([users]));
         assert_eq!(omissions(&*connector).await, ["comments", "posts"]);
-        let findings = connector.check().await.unwrap();
-        assert!(
-            findings
-                .iter()
-                .all(|f| f.deferrable == (f.severity == Severity::Omission)),
-            "{findings:?}"
-        );
         // A listed table can still have a key that no rule covers.
         let posts = json!({"table": "posts", "follow": {"author": "users"}});
         let comments =

@@ -11,6 +11,7 @@ use domicile::requests::workflow_file::{System, Target};
 use uuid::Uuid;
 
 use super::ledger_fixture::*;
+use super::released_ledgers::{erase_sql, execute, publish_targets_sql, submit_sql};
 use super::{REGION, claim_steps, step_result};
 use crate::with_timeout;
 
@@ -396,77 +397,37 @@ async fn acceptance_that_quotes_a_former_text_holds_requests_until_it_names_the_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_finding_kinds_are_deferred_until_rules_change_after_upgrade() {
+async fn deferred_omission_blocks_after_upgrade_and_stays_in_evidence() {
     with_timeout(async {
-        let mut targets = two_targets();
-        let mut fixture = LedgerFixture::at_version(11).await;
-        for target in &targets {
-            let insert_target = "INSERT INTO ledger.target (name, regions, lane, rules, ruled_at) \
-                         VALUES ($1, ARRAY[$2], (ledger.lanes(ARRAY[$1], ARRAY[$2]))[1], $3, now())";
-            fixture.superuser.execute(insert_target, &[&target.name, &REGION, &target.rules_digest()]).await.unwrap();
+        let mut fixture = LedgerFixture::at_version(56).await;
+        let report = r#"SELECT worker.report_findings('a', 'here', 'r',
+            '[{"weight": "leaves-out", "about": "comments", "detail": "its rows remain", "deferrable": true}]')"#;
+        for (sql, number) in [
+            (publish_targets_sql(56).as_str(), 0),
+            ("UPDATE ledger.target SET rules_before_upgrade = rules", 0),
+            (report, 0),
+            (&submit_sql(56, 1), 1),
+            (&erase_sql(56, "a", 1), 0),
+            (&erase_sql(56, "b", 1), 0),
+            (&submit_sql(56, 1), 2),
+            (&erase_sql(56, "a", 1), 0),
+        ] {
+            execute(&fixture.superuser, sql, number).await;
         }
-        fixture.postgres.upgrade(&mut fixture.superuser, "w", 11).await;
-        fixture.worker.publish_targets(1, &targets).await.unwrap();
-        let comments = Finding::new(Severity::Omission, "its rows remain").with_object("comments").deferrable();
-        let erase = async |targets: &[Target], findings: &[Finding]| {
-            assert!(fixture.report_findings(&targets[0], findings).await);
-            let id = fixture.submit(&unique_deletion(true), targets).await;
-            for target in ["a", "b"] {
-                fixture.finish_steps(target, Some(true)).await;
-            }
-            id
-        };
+        let ids = "SELECT md5('1')::uuid, md5('2')::uuid";
+        let ids = fixture.superuser.query_one(ids, &[]).await.unwrap();
+        fixture.postgres.upgrade(&mut fixture.superuser, "w", 56).await;
 
-        let closed = erase(&targets, std::slice::from_ref(&comments)).await;
-        assert_eq!(fixture.state(closed).await, RequestState::Closed);
-        let omission = fixture.get_request(closed).await.steps[0].omissions[0].clone();
-        assert_eq!(omission.about, "comments");
-        assert_eq!(omission.accepted.unwrap().reason, Acceptance::PENDING_REVIEW);
-
-        let held = erase(&targets, &[comments.clone(), history_omission()]).await;
-        assert!(fixture.is_held(held).await, "the earlier kinds still hold requests");
-
-        targets[0].system = System::Redis {
-            managed: false,
-            keys: vec!["changed:{email}".into()],
-        };
-        fixture.worker.publish_targets(2, &targets).await.unwrap();
-        assert!(fixture.report_findings(&targets[0], &[comments]).await);
-        let holding = "SELECT name FROM ledger.omission WHERE accepted IS NULL";
-        let holding = fixture.superuser.query_one(holding, &[]).await.unwrap();
-        assert_eq!(holding.get::<_, &str>(0), "comments");
+        let closed = fixture.get_request(ids.get(0)).await;
+        assert_eq!(closed.state, RequestState::Closed);
+        let accepted = closed.steps[0].omissions[0].accepted.as_ref();
+        assert_eq!(accepted.unwrap().reason, "PendingReview");
+        execute(&fixture.superuser, &erase_sql(56, "b", 1), 0).await;
+        assert!(fixture.is_held(ids.get(1)).await);
+        // Workers of the previous release still mark the finding.
+        execute(&fixture.superuser, &report.replace("its rows", "rows"), 0).await;
+        assert_eq!(fixture.worker.resume_held_requests().await, Ok(0));
+        assert_eq!(fixture.counts().await.findings[0].accepted, None);
     })
     .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn upgrade_from_schema_36_defers_only_the_checks_that_it_adds() {
-    let (mut fixture, targets) = (LedgerFixture::at_version(36).await, two_targets());
-    let insert = "INSERT INTO ledger.target (name, regions, lane, rules, ruled_at) VALUES ('a', ARRAY[$1], (ledger.lanes('{a}', ARRAY[$1]))[1], $2, now())";
-    fixture
-        .superuser
-        .execute(insert, &[&REGION, &targets[0].rules_digest()])
-        .await
-        .unwrap();
-    fixture
-        .postgres
-        .upgrade(&mut fixture.superuser, "w", 36)
-        .await;
-    fixture.worker.publish_targets(1, &targets).await.unwrap();
-    let findings = [
-        history_omission().deferrable(),
-        history_omission()
-            .with_object("avatar")
-            .deferrable_since_49(),
-    ];
-    assert!(fixture.report_findings(&targets[0], &findings).await);
-    let holding = fixture
-        .superuser
-        .query_one(
-            "SELECT name FROM ledger.omission WHERE accepted IS NULL",
-            &[],
-        )
-        .await
-        .unwrap();
-    assert_eq!(holding.get::<_, &str>(0), "audit.history");
 }

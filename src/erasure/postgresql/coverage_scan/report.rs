@@ -165,9 +165,8 @@ impl ReportBuilder {
                 blocking_messages.insert(kind, details.collect());
             }
             let more = group.len().saturating_sub(MAX_FINDINGS_PER_KIND);
-            let skipped = || group.iter().skip(MAX_FINDINGS_PER_KIND);
-            let blocks_erasure = skipped().any(|finding| finding.blocks_erasure);
-            let deferrable = skipped().all(|finding| finding.deferrable);
+            let mut skipped = group.iter().skip(MAX_FINDINGS_PER_KIND);
+            let blocks_erasure = skipped.any(|finding| finding.blocks_erasure);
             findings.extend(group.into_iter().take(MAX_FINDINGS_PER_KIND));
             if more > 0 {
                 let detail = format!("{more} more findings are not listed (category: {kind})");
@@ -175,7 +174,6 @@ impl ReportBuilder {
                 findings.push(match severity {
                     Severity::Omission => Finding {
                         blocks_erasure,
-                        deferrable,
                         ..summary.with_object(format!("more {kind}"))
                     },
                     Severity::Blocking | Severity::Advice => summary,

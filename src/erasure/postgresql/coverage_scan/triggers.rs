@@ -87,14 +87,7 @@ pub fn check(snapshot: &CatalogSnapshot, covered: &CoveredTables<'_>, report: &m
             );
             let finding = Finding::new(Severity::Omission, detail)
                 .with_object(format!("tables filled by trigger {name} of {table}"));
-            report.add(
-                "triggers that write to other tables",
-                if references.has_dynamic_table {
-                    finding
-                } else {
-                    finding.deferrable_since_49()
-                },
-            );
+            report.add("triggers that write to other tables", finding);
         }
     }
 }

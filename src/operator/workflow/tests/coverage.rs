@@ -134,33 +134,6 @@ fn omissions_make_rules_incomplete_but_advice_does_not() {
 }
 
 #[test]
-fn reports_deferred_finding_without_claiming_that_requests_wait() {
-    let mut cluster = cluster_with_requests(0);
-    let finding = Finding::new(Severity::Omission, "its rows remain").with_object("comments");
-    cluster
-        .ledger
-        .findings
-        .insert(("accounts".into(), finding.deferrable()));
-    let (status, _, message) = settled_condition(&mut cluster, RULES_COMPLETE);
-    assert_eq!(status, "False");
-    assert!(
-        message.starts_with("target accounts, omission `comments`: its rows remain. These omissions were first detected after an upgrade"),
-        "{message}"
-    );
-    add_finding(
-        &mut cluster,
-        "accounts",
-        Severity::Omission,
-        "materialized view letters",
-    );
-    let message = settled_condition(&mut cluster, RULES_COMPLETE).2;
-    assert!(
-        message.contains("Privacy requests stay open until"),
-        "{message}"
-    );
-}
-
-#[test]
 fn honors_accepted_omissions_and_reports_unmatched_ones() {
     let mut cluster = cluster_with_requests(0);
     let history = Finding::new(Severity::Omission, "trigger note fills it: list it");
