@@ -32,7 +32,7 @@ create_customers() {
   # shellcheck disable=SC2016
   in_client 'psql "$URI" -qAt \
     -c "create table if not exists customer (id bigint primary key, email text not null, do_not_sell boolean not null default false)" \
-    -c "create index if not exists customer_email on customer (email)" \
+    -c "create index if not exists customer_email on customer (lower(btrim(email)))" \
     -c "create table if not exists orders (id bigint generated always as identity primary key, customer_id bigint references customer, name text, what text)" \
     -c "create index if not exists orders_customer on orders (customer_id)" \
     -c "truncate customer, orders" \

@@ -16,7 +16,3 @@
     url: https://localhost:8443
     replicas: 1
     otherMethods: Call 1-800-555-0100.
-# Visitors type their address in any case.
-- op: add
-  path: /spec/resolve/compare
-  value: [{column: email, like: CaseInsensitive}]

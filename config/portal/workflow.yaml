@@ -28,5 +28,4 @@ spec:
     target: accounts
     table: customer
     where: {email: email}
-    compare: [{column: email, like: CaseInsensitive}]
     yields: {customerId: id}

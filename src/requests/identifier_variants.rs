@@ -1,8 +1,9 @@
 //! Generates the equivalent spellings of a data subject's identifier, such as an email address, a
 //! customer code or a phone number. An erasure or export searches for all of them.
 //!
-//! Stored values differ in surrounding whitespace, Unicode normalization and phone number
-//! formatting. A variant must never match another data subject. All functions are pure.
+//! Stored values differ in surrounding whitespace, Unicode normalization, the letter case of email
+//! addresses and phone number formatting. A variant must never match another data subject. All
+//! functions are pure.
 
 use unicode_normalization::UnicodeNormalization as _;
 
@@ -13,8 +14,27 @@ const MIN_PHONE_DIGITS: usize = 5;
 /// code has fewer.
 const MIN_INTERNATIONAL_DIGITS: usize = 10;
 
-/// Returns the variants of a text: as given, trimmed, in NFC and NFD, and with full-width
-/// characters converted to ASCII. No variant is empty.
+/// Returns the form that all spellings of an email address share, or `None` for any other value.
+/// It is the [normalized](normalize) form, which the ledger hashes.
+///
+/// An address is recognized by its form, because each workflow chooses its own identifier names, and
+/// one identifier, such as a login, can hold both addresses and case-sensitive names.
+#[must_use]
+pub fn canonical_address(value: &str) -> Option<String> {
+    let text = to_half_width(trim(value));
+    let (mailbox, domain) = text.rsplit_once('@')?;
+    let (host, top_level) = domain.rsplit_once('.')?;
+    let is_address = ![mailbox, host, top_level].contains(&"") && !text.contains(is_space);
+    is_address.then(|| normalize(&text))
+}
+
+#[must_use]
+pub fn is_email_address(value: &str) -> bool {
+    canonical_address(value).is_some()
+}
+
+/// Returns the variants of a text: as given, trimmed, in NFC and NFD, with full-width characters
+/// converted to ASCII, and as a [canonical address](canonical_address). No variant is empty.
 #[must_use]
 pub fn text_variants(identifier: &str) -> Vec<String> {
     let mut variants = vec![identifier.to_owned()];
@@ -26,6 +46,11 @@ pub fn text_variants(identifier: &str) -> Vec<String> {
             push_unique(&mut variants, text.nfd().collect());
         }
         push_unique(&mut variants, to_half_width(trimmed).nfc().collect());
+    }
+    if let Some(address) = canonical_address(identifier) {
+        let decomposed = address.nfd().collect();
+        push_unique(&mut variants, address);
+        push_unique(&mut variants, decomposed);
     }
     variants.retain(|text| !text.is_empty());
     variants
@@ -296,6 +321,26 @@ mod tests {
             text_variants("\u{ff21}-\u{ff14}\u{ff17}"),
             ["\u{ff21}-\u{ff14}\u{ff17}", "A-47"]
         );
+    }
+
+    #[test]
+    fn only_email_addresses_have_a_lowercase_variant() {
+        assert_eq!(
+            text_variants("Ana@Mail.example"),
+            ["Ana@Mail.example", "ana@mail.example"]
+        );
+        for spelling in [" ZOE\u{308}@x.example\u{200b}", "Zo\u{eb}\u{ff20}x.example"] {
+            assert_eq!(canonical_address(spelling).unwrap(), "zo\u{eb}@x.example");
+        }
+        for other in [
+            "Ana",
+            "@Ana.Example",
+            "aB@cD",
+            "Ana@.example",
+            "A na@x.example",
+        ] {
+            assert_eq!(text_variants(other), [other]);
+        }
     }
 
     #[test]

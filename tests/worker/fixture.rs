@@ -68,7 +68,7 @@ const SHOP_SCHEMA_SQL: &str = "
                          customer_id text NOT NULL REFERENCES customers (id), what text);
     CREATE TABLE mails (n bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, address text NOT NULL, body text);
     CREATE INDEX ON orders (customer_id);
-    CREATE INDEX ON mails (address);
+    CREATE INDEX ON mails (lower(btrim(address)));
     CREATE ROLE eraser_a LOGIN PASSWORD 'a-secret';
     CREATE ROLE eraser_b LOGIN PASSWORD 'b-secret';
     GRANT SELECT, DELETE ON customers, orders, mails TO eraser_a, eraser_b;";

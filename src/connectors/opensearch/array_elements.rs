@@ -16,8 +16,8 @@ pub struct ElementCondition {
     pub paths: Vec<String>,
     /// The accepted values.
     pub texts: Vec<String>,
-    /// Whether to compare in lowercase, as the index does.
-    pub folded: bool,
+    /// The values that are accepted in any letter case, in lowercase.
+    pub folded: Vec<String>,
 }
 
 /// Removes the elements of the array `params.list` that match an entry of `params.people`.
@@ -25,7 +25,7 @@ pub struct ElementCondition {
 /// `matches_condition` and `select_elements` implement the same matching in Rust. Each entry of
 /// `people` is one data subject's list of `ElementCondition`s.
 const REMOVAL_SCRIPT: &str = r"
-boolean has(def value, String path, def texts, boolean folded) {
+boolean has(def value, String path, def texts, def folded) {
   if (value == null) { return false; }
   if (value instanceof List) {
     for (def one : value) { if (has(one, path, texts, folded)) { return true; } }
@@ -34,7 +34,7 @@ boolean has(def value, String path, def texts, boolean folded) {
   if (path.length() == 0) {
     if (value instanceof Map) { return false; }
     String text = value.toString();
-    return texts.contains(folded ? text.toLowerCase() : text);
+    return texts.contains(text) || folded.contains(text.toLowerCase(Locale.ROOT));
   }
   if (!(value instanceof Map)) { return false; }
   int end = path.indexOf('.');
@@ -151,8 +151,7 @@ fn matches_condition(value: &Value, path: &str, condition: &ElementCondition) ->
             let text = value
                 .as_str()
                 .map_or_else(|| value.to_string(), str::to_owned);
-            let folded = condition.folded.then(|| text.to_lowercase());
-            condition.texts.contains(&folded.unwrap_or(text))
+            condition.texts.contains(&text) || condition.folded.contains(&text.to_lowercase())
         }
         _ => false,
     }
@@ -175,7 +174,7 @@ mod tests {
         ElementCondition {
             paths: vec![path.into()],
             texts: vec![text.into()],
-            folded: false,
+            folded: Vec::new(),
         }
     }
 
@@ -194,7 +193,7 @@ mod tests {
         let expected = json!({"owner.list": [{"id": 12, "kind": "a"}]});
         assert_eq!(extract("owner.list", &both), Some(expected));
         let folded = ElementCondition {
-            folded: true,
+            folded: vec!["ada".into()],
             ..condition("a.b", "ada")
         };
         let teams = json!({"teams": [{"members": [{"a": [{"b": "ADA"}], "n": 1}]}, {"members": {"a.b": "eve"}}]});

@@ -130,7 +130,8 @@ impl RuleEraser<'_> {
             } else if self.rule.take_out.is_none() && merge_terms(&queries).is_some() {
                 pending.len()
             } else {
-                subjects_per_query(self.rule)
+                let clauses = pending.iter().map(|subject| subject.query.address_clauses);
+                subjects_per_query(self.rule, clauses.max().unwrap_or(0))
             };
             let mut conflicts = 0;
             let mut last_failure = None;

@@ -4,10 +4,10 @@
 //! data subject's identifiers, and its `only` fields must hold fixed values. `takeOut` names an
 //! array from which the data subject's elements are removed instead of deleting the document.
 //!
-//! An identifier is always a JSON value in a `terms` query, so none of its characters has a special
-//! meaning. No query built here matches all documents.
+//! An identifier is always a JSON value in a `terms` or `term` query, so none of its characters has
+//! a special meaning. No query built here matches all documents.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
@@ -17,7 +17,7 @@ use crate::shared_documents::relative_path;
 use crate::templates::spellings;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::identifiers::optional_values;
-use domicile_requests::identifier_variants::trim;
+use domicile_requests::identifier_variants::{is_email_address, trim};
 use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -33,6 +33,8 @@ pub struct SubjectQuery {
     pub filter: Value,
     /// Matches the data subject's elements in the rule's `takeOut` array.
     pub element_conditions: Vec<ElementCondition>,
+    /// The number of clauses that `filter` has for email addresses.
+    pub address_clauses: usize,
 }
 
 /// Builds a rule's query for a data subject. The query matches nothing if the request lacks one of
@@ -133,6 +135,7 @@ struct QueryBuilder<'r> {
     /// Clauses, grouped by the path of their enclosing `nested` field.
     clauses: BTreeMap<Option<&'r str>, Vec<Value>>,
     element_conditions: Vec<ElementCondition>,
+    address_clauses: usize,
     /// Set if a field cannot hold any of the values, so that the query matches nothing.
     unsatisfiable: bool,
 }
@@ -141,6 +144,9 @@ impl<'r> QueryBuilder<'r> {
     /// Requires the field `name` to hold one of `values`.
     fn add(&mut self, rule: &IndexErasure, name: &str, field: &'r FieldMapping, values: &[Value]) {
         self.unsatisfiable |= values.is_empty();
+        let texts = || values.iter().filter_map(Value::as_str);
+        // The server rejects `case_insensitive` for the fields that are not in `_source`, such as `_id`.
+        let ignores_case = |text: &&str| !field.source_paths.is_empty() && is_email_address(text);
         if let Some(array) = &rule.take_out
             && relative_path(name, array).is_some()
         {
@@ -148,18 +154,30 @@ impl<'r> QueryBuilder<'r> {
             let paths = paths.filter_map(|path| relative_path(path, array));
             self.element_conditions.push(ElementCondition {
                 paths: paths.map(str::to_owned).collect(),
-                texts: values
-                    .iter()
-                    .flat_map(|v| source_texts(v, field.normalized))
+                texts: values.iter().flat_map(source_texts).collect(),
+                folded: texts()
+                    .filter(|text| field.normalized || ignores_case(text))
+                    .map(str::to_lowercase)
                     .collect(),
-                folded: field.normalized,
             });
         }
         let clauses = self
             .clauses
             .entry(field.nested_path.as_deref())
             .or_default();
-        clauses.push(json!({"terms": {name: values}}));
+        let exact = json!({"terms": {name: values}});
+        // `case_insensitive` applies only to ASCII letters, so the spellings of the others remain.
+        let addresses = texts().filter(ignores_case);
+        let addresses: BTreeSet<String> = addresses.map(str::to_ascii_lowercase).collect();
+        if addresses.is_empty() {
+            return clauses.push(exact);
+        }
+        self.address_clauses += addresses.len();
+        let any_case = addresses
+            .iter()
+            .map(|address| json!({"term": {name: {"value": address, "case_insensitive": true}}}));
+        let alternatives: Vec<Value> = any_case.chain([exact]).collect();
+        clauses.push(json!({"bool": {"should": alternatives, "minimum_should_match": 1}}));
     }
 
     fn build(self) -> SubjectQuery {
@@ -169,6 +187,7 @@ impl<'r> QueryBuilder<'r> {
             return SubjectQuery {
                 filter,
                 element_conditions,
+                address_clauses: 0,
             };
         }
         let clauses = self.clauses.into_iter();
@@ -185,22 +204,23 @@ impl<'r> QueryBuilder<'r> {
         SubjectQuery {
             filter,
             element_conditions,
+            address_clauses: self.address_clauses,
         }
     }
 }
 
 /// Returns the text forms that a value can have in `_source`.
-fn source_texts(value: &Value, normalized: bool) -> Vec<String> {
+fn source_texts(value: &Value) -> Vec<String> {
     match value {
-        Value::String(text) if normalized => vec![text.to_lowercase()],
         Value::String(text) => vec![text.clone()],
         number => vec![number.to_string(), format!("{number}.0")],
     }
 }
 
-/// Returns how many data subjects can be combined in one query.
+/// Returns how many data subjects can be combined in one query, if each has up to
+/// `address_clauses`.
 #[must_use]
-pub fn subjects_per_query(rule: &IndexErasure) -> usize {
+pub fn subjects_per_query(rule: &IndexErasure, address_clauses: usize) -> usize {
     let has_field_outside = |array: &String| {
         let mut fields = rule.fields.keys();
         fields.any(|field| relative_path(field, array).is_none())
@@ -210,7 +230,7 @@ pub fn subjects_per_query(rule: &IndexErasure) -> usize {
         // for another.
         return 1;
     }
-    (MAX_CLAUSES / (2 * (rule.fields.len() + rule.only.len()) + 1)).max(1)
+    (MAX_CLAUSES / (2 * (rule.fields.len() + rule.only.len()) + 1 + address_clauses)).max(1)
 }
 
 /// Returns the union of the queries. An empty list yields `match_none`, because servers treat an

@@ -9,16 +9,19 @@ use std::collections::BTreeSet;
 
 use mysql_async::{Row, Value};
 
-use super::MySqlConnector;
 use super::catalog::{Catalog, QualifiedName};
 use super::connection::MySqlConnection;
 use super::rules::{ResolvedRule, qualified_name};
+use super::{MySqlConnector, quote_identifier};
 use crate::cascading_deletes::multi_party_warnings;
 use crate::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
 use crate::polymorphic_columns::{discriminator_column, missing_filter_finding};
 use domicile_api::rights_targets::TableErasure;
 use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
+
+/// The number of rows in which to look for an email address.
+const SAMPLE_ROWS: u32 = 1000;
 
 impl MySqlConnector {
     /// Returns the findings for all rules and for the server.
@@ -40,6 +43,9 @@ impl MySqlConnector {
                     Box::pin(self.coverage_findings(&mut connection, rules.clone(), catalog)).await;
                 findings.extend(coverage.map_err(|error| error.failure)?);
                 findings.extend(rules.iter().filter_map(check_index));
+                for rule in &rules {
+                    findings.extend(self.check_address_index(&mut connection, rule).await?);
+                }
                 findings.extend(check_regexp_support(&mut connection, &rules).await?);
                 findings.extend(self.check_cascade_conflicts(&mut connection).await?);
             }
@@ -99,6 +105,44 @@ impl MySqlConnector {
         let advice = multi_party_warnings(&self.rules).into_iter();
         findings.extend(advice.map(|message| Finding::new(Severity::Advice, message)));
         findings
+    }
+
+    /// Reports a rule whose only indexed column holds email addresses, in a collation with which the index
+    /// cannot find them in any letter case.
+    async fn check_address_index(
+        &self,
+        connection: &mut MySqlConnection,
+        rule: &ResolvedRule,
+    ) -> Result<Option<Finding>, TargetError> {
+        let columns = rule.columns.iter();
+        let mut indexed = columns.filter(|c| c.indexed && c.matcher.is_indexable());
+        let (Some(column), None) = (indexed.next(), indexed.next()) else {
+            return Ok(None);
+        };
+        if rule.embedded_key.is_some() || !column.matcher.scans_for_addresses() {
+            return Ok(None);
+        }
+        let sql = format!(
+            "SELECT 1 FROM (SELECT {} AS v FROM {} LIMIT {SAMPLE_ROWS}) AS s WHERE v LIKE '_%@_%._%' LIMIT 1",
+            quote_identifier(&column.name),
+            rule.quoted_table
+        );
+        let mut has_addresses = false;
+        let on_row = |_: Row| {
+            has_addresses = true;
+            true
+        };
+        let (timeout, action) = (self.query_timeout(), "check for missing indexes");
+        let query = connection.for_each_row(&sql, Vec::new(), timeout, action, on_row);
+        query.await.map_err(|error| error.failure)?;
+        Ok(has_addresses.then(|| {
+            let message = format!(
+                "each search for an email address scans all of {}, because the collation of {} is case-sensitive: change it to \
+                 one that is not, such as utf8mb4_general_ci",
+                rule.name, column.name
+            );
+            Finding::new(Severity::Advice, message)
+        }))
     }
 
     /// Reports tables whose rows the rules keep, but that `ON DELETE CASCADE` deletes together with

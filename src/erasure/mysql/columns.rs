@@ -10,7 +10,7 @@ use mysql_async::Value;
 use super::quote_identifier;
 use crate::identifier_formats::{normalize_numeric, parse_uuid, search_spellings};
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
-use domicile_requests::identifier_variants::trim;
+use domicile_requests::identifier_variants::{canonical_address, is_email_address, trim};
 
 /// Value lists are padded to one of these lengths, because each distinct length is another
 /// statement to prepare.
@@ -58,6 +58,13 @@ impl ColumnType {
     #[must_use]
     pub fn is_text(&self) -> bool {
         matches!(self, Self::Text { .. })
+    }
+
+    /// Returns whether the server's own comparison finds an email address in any letter case. In Turkish,
+    /// `I` is not the capital of `i`.
+    fn ignores_case(&self) -> bool {
+        matches!(self, Self::Text { collation, .. }
+            if collation.ends_with("_ci") && !collation.contains("_turkish_") && !collation.contains("_tr_"))
     }
 
     #[must_use]
@@ -216,7 +223,12 @@ impl ColumnMatcher {
             self.mode == ComparisonMode::Exact && !is_text && self.kind != ColumnType::UuidBytes;
         let canonical = spellings.iter().flat_map(|s| self.kind.canonical_forms(s));
         let canonical = canonical.filter(|w| !exact || w.eq_ignore_ascii_case(identifier));
-        let mut candidates: Vec<String> = canonical.map(|w| self.normalize(w)).collect();
+        let mut candidates: Vec<String> = match self.mode {
+            // The spellings include an address's canonical form. The server needs the others too,
+            // because it lowercases some letters differently.
+            ComparisonMode::Text => canonical.collect(),
+            _ => canonical.map(|w| self.normalize(w)).collect(),
+        };
         candidates.retain(|value| !value.is_empty());
         candidates.sort_unstable();
         candidates.dedup();
@@ -233,7 +245,8 @@ impl ColumnMatcher {
     fn normalize(&self, text: String) -> String {
         match self.mode {
             _ if !self.kind.is_text() => text,
-            ComparisonMode::Exact | ComparisonMode::Text => text,
+            ComparisonMode::Exact => text,
+            ComparisonMode::Text => canonical_address(&text).unwrap_or(text),
             ComparisonMode::AnyCase => text.trim_matches(' ').to_lowercase(),
             ComparisonMode::Code => text.replace([' ', '-'], "").to_lowercase(),
             ComparisonMode::Telephone => {
@@ -244,10 +257,24 @@ impl ColumnMatcher {
         }
     }
 
-    /// Returns whether the comparison can use an index on the column.
+    /// Returns whether the comparison can use an index on the column. See
+    /// [`Self::scans_for_addresses`] for the exception.
     #[must_use]
     pub fn is_indexable(&self) -> bool {
         !self.kind.is_text() || matches!(self.mode, ComparisonMode::Exact | ComparisonMode::Text)
+    }
+
+    /// Returns whether a search for an email address cannot use the index that other values can.
+    #[must_use]
+    pub fn scans_for_addresses(&self) -> bool {
+        self.mode == ComparisonMode::Text && self.kind.is_text() && !self.kind.ignores_case()
+    }
+
+    /// Returns whether a search for `values` can use an index on the column.
+    #[must_use]
+    pub fn can_use_index(&self, values: &[String]) -> bool {
+        self.is_indexable()
+            && !(self.scans_for_addresses() && values.iter().any(|value| is_email_address(value)))
     }
 
     /// Returns whether the comparison needs `REGEXP_REPLACE` on the server.
@@ -265,7 +292,7 @@ impl ColumnMatcher {
         let text = format!("CONVERT({column} USING utf8mb4)");
         let (expression, placeholder) = match self.mode {
             // MySQL rejects a parameter that the column's character set cannot hold, such as a decomposed umlaut.
-            _ if self.is_indexable() => (
+            _ if self.can_use_index(values) => (
                 column.to_owned(),
                 self.kind
                     .placeholder()
@@ -279,7 +306,10 @@ impl ColumnMatcher {
                 format!("REGEXP_REPLACE({text}, '[(]0[)]|[^0-9+]', '')"),
                 "?".into(),
             ),
-            _ => (format!("LOWER(TRIM({text}))"), "?".into()),
+            _ => (
+                format!("LOWER(TRIM({text}))"),
+                "LOWER(TRIM(CONVERT(? USING utf8mb4)))".into(),
+            ),
         };
         let mut values = values.to_vec();
         if !self.is_indexable() {
@@ -445,6 +475,8 @@ mod tests {
         assert!(is_match(ComparisonMode::Text, "Ada", " Ada"));
         assert!(!is_match(ComparisonMode::Text, "ada", "Ada"));
         assert!(!is_match(ComparisonMode::Text, "Ada ", "Ada"));
+        assert!(is_match(ComparisonMode::Text, "ADA@x.y", "Ada@X.y"));
+        assert!(!is_match(ComparisonMode::Exact, "ada@x.y", "Ada@x.y"));
         assert!(is_match(ComparisonMode::AnyCase, " ADA", "ada "));
         assert!(!is_match(ComparisonMode::AnyCase, "àda", "ada"));
         assert!(is_match(ComparisonMode::Code, "ab-12 3", "AB123"));

@@ -389,14 +389,17 @@ impl RowQuery<'_> {
     /// Returns whether indexes lead to the rows, so that no full table scan is needed.
     #[must_use]
     pub fn is_indexed(&self) -> bool {
-        let can_use_index =
-            |column: &IdentifierColumn| column.indexed && column.matcher.is_indexable();
-        let sources = self
+        let can_use_index = |index: &usize| {
+            let columns = self.rules.get(*index).into_iter().flat_map(|r| &r.columns);
+            let candidates = self.criteria.by_rule.get(*index).into_iter();
+            let mut columns = columns.zip(candidates.flat_map(|c| &c.values));
+            columns.any(|(column, values)| column.indexed && column.matcher.can_use_index(values))
+        };
+        let mut sources = self
             .source_rules
             .iter()
             .filter(|index| !self.collected.contains(index));
-        let mut sources = sources.filter_map(|index| self.rules.get(*index));
-        !self.has_embedded_key && sources.all(|rule| rule.columns.iter().any(can_use_index))
+        !self.has_embedded_key && sources.all(can_use_index)
     }
 
     /// Returns the SQL that follows `SELECT`, which selects `extra_columns` and then the values

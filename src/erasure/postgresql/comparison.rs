@@ -69,13 +69,37 @@ impl ColumnComparison {
         }
     }
 
-    /// Returns the SQL condition that a column, such as `t."email"`, matches a value, such as
-    /// `s.c0`.
+    /// Returns whether a search for an email address needs another condition, and another index, than a
+    /// search for any other value.
     #[must_use]
-    pub fn condition(&self, column: &str, value: &str) -> String {
-        if self.is_direct() {
-            return format!("{column} {} {value}", self.column_type.equality_operator());
+    pub fn distinguishes_addresses(&self) -> bool {
+        self.mode == ComparisonMode::Text
+            && matches!(
+                self.column_type,
+                MatchableType::Text | MatchableType::Bpchar
+            )
+    }
+
+    /// Returns the SQL condition that a column, such as `t."email"`, matches a value, such as
+    /// `s.c0`. `has_addresses` specifies whether any of the values is an email address.
+    #[must_use]
+    pub fn condition(&self, column: &str, value: &str, has_addresses: bool) -> String {
+        let equals = format!("{column} {} {value}", self.column_type.equality_operator());
+        if has_addresses && self.distinguishes_addresses() {
+            // The other values of the batch remain case-sensitive.
+            let value = format!("{value}::pg_catalog.text");
+            format!(
+                "{} AND ({value} OPERATOR(pg_catalog.~) {EMAIL_ADDRESS_REGEX} OR {equals})",
+                self.normalized_condition(column, &format!("pg_catalog.btrim({value})"))
+            )
+        } else if self.is_direct() {
+            equals
+        } else {
+            self.normalized_condition(column, value)
         }
+    }
+
+    fn normalized_condition(&self, column: &str, value: &str) -> String {
         let text = format!("{column}::pg_catalog.text");
         let normalized = match self.mode {
             ComparisonMode::Telephone => {
@@ -99,7 +123,7 @@ impl ColumnComparison {
 
     /// Returns the column or expression to use in `CREATE INDEX`. `name` is already quoted.
     #[must_use]
-    pub fn index_key(&self, name: String) -> String {
+    pub fn index_key(&self, name: String, has_addresses: bool) -> String {
         // `citext` overloads these functions, and the overloads would not match the `text`
         // expression in the condition.
         let text = match self.column_type {
@@ -107,7 +131,7 @@ impl ColumnComparison {
             _ => name.clone(),
         };
         match self.mode {
-            _ if self.is_direct() => name,
+            _ if self.is_direct() && !(has_addresses && self.distinguishes_addresses()) => name,
             ComparisonMode::Telephone => {
                 format!("regexp_replace({text}, {STRIP_PHONE_FORMATTING_ARGS})")
             }
@@ -117,7 +141,7 @@ impl ColumnComparison {
     }
 
     /// Returns whether the column is compared as it is, so that an ordinary index on it is
-    /// sufficient.
+    /// sufficient. See [`Self::distinguishes_addresses`] for the exception.
     #[must_use]
     pub fn is_direct(&self) -> bool {
         !self.column_type.is_text()
@@ -125,6 +149,8 @@ impl ColumnComparison {
     }
 }
 
+/// Matches the values that have a canonical form as an email address.
+pub const EMAIL_ADDRESS_REGEX: &str = "'^[^ ]+@[^ @]+[.][^ @.]+$'";
 /// Arguments to `regexp_replace` that reduce a phone number to its digits and plus sign, and remove
 /// the trunk prefix `(0)`.
 const STRIP_PHONE_FORMATTING_ARGS: &str = "'[(]0[)]|[^0-9+]', '', 'g'";
@@ -207,7 +233,8 @@ mod tests {
     #[test]
     fn index_key_is_the_compared_expression() {
         let key = |column_type, mode| {
-            comparison_for(column_type, mode).index_key(super::super::statements::quote_ident("No"))
+            comparison_for(column_type, mode)
+                .index_key(super::super::statements::quote_ident("No"), false)
         };
         assert_eq!(key(MatchableType::Text, ComparisonMode::Text), "\"No\"");
         assert_eq!(

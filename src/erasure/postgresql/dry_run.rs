@@ -235,7 +235,7 @@ async fn select_rule_rows(
     transaction: &TransactionContext,
     batch: &[BatchItem<'_>],
 ) -> Result<BTreeMap<usize, Vec<RowId>>, tokio_postgres::Error> {
-    let layout = ParameterLayout::new(&transaction.rules);
+    let layout = ParameterLayout::new(&transaction.rules, batch);
     let batch_params = BatchParameters::new(&layout, batch);
     let (client, parameters) = (&connection.session.client, batch_params.parameters());
     let mut selected: BTreeMap<usize, Vec<RowId>> = BTreeMap::new();

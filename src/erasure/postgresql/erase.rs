@@ -91,7 +91,7 @@ impl PostgreSqlConnector {
         let journal_entry = journal_entry.transpose()?;
         let rules =
             self.with_declared_names(transaction.rules.clone(), transaction.expansion.as_ref());
-        let layout = ParameterLayout::new(&rules);
+        let layout = ParameterLayout::new(&rules, batch);
         let batch_params = BatchParameters::new(&layout, batch);
         let (mut counts, mut pending_entry) = (HashMap::new(), journal_entry.as_ref());
         for group in &transaction.groups {

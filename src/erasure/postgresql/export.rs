@@ -94,7 +94,7 @@ impl PostgreSqlConnector {
             .add_cascade_rules(&connection, listed, &mut rules)
             .await?;
         let read_at = Timestamp::now();
-        let layout = ParameterLayout::new(&rules);
+        let layout = ParameterLayout::new(&rules, &batch);
         let batch_params = BatchParameters::new(&layout, &batch);
         let mut row_counts = Counts::new();
         for group in export_groups(&rules) {

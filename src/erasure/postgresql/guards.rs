@@ -107,7 +107,7 @@ impl PostgreSqlConnector {
             let Some(rule) = transaction.rules.get(*index) else {
                 continue;
             };
-            let layout = ParameterLayout::new(std::slice::from_ref(rule));
+            let layout = ParameterLayout::new(std::slice::from_ref(rule), batch);
             let sql = account_lookup_sql(rule, &layout, std::iter::once(column));
             let parameters = BatchParameters::new(&layout, batch);
             let query = async {
@@ -290,7 +290,7 @@ impl PostgreSqlConnector {
         if subjects.is_empty() {
             return Ok(results);
         }
-        let layout = ParameterLayout::new(rules);
+        let layout = ParameterLayout::new(rules, subjects);
         let parameters = BatchParameters::new(&layout, subjects);
         let query = async {
             for group in groups {

@@ -1,18 +1,22 @@
 //! Reports large PostgreSQL tables in which no index supports an erasure rule (the configured
 //! conditions that select a data subject's rows), so that each erasure would scan the whole table.
 //!
-//! The check asks PostgreSQL's planner with `EXPLAIN`, and never executes the query.
+//! The check asks PostgreSQL's planner with `EXPLAIN`, and never executes the query. Email addresses
+//! need an index of their own, so it samples the table to find the columns that hold them.
 
 use super::PostgreSqlConnector;
+use super::comparison::EMAIL_ADDRESS_REGEX;
 use super::connection::TargetConnection;
 use super::error::ConnectorError;
 use super::queries::qualified_table;
-use super::rules::ResolvedRule;
+use super::rules::{MatchColumn, ResolvedRule};
 use super::statements::quote_ident;
 use domicile_requests::model::{Finding, Severity};
 
 /// Tables with fewer rows are cheap to scan and are not checked.
 const LARGE_TABLE_ROWS: f32 = 10_000.0;
+/// The number of rows in which to look for an email address.
+const SAMPLE_ROWS: u32 = 1000;
 const ACTION: &str = "check for missing indexes";
 /// PostgreSQL cannot index a partitioned table `CONCURRENTLY`, but it attaches matching indexes
 /// that the partitions already have.
@@ -32,7 +36,7 @@ impl PostgreSqlConnector {
         let disable_seqscan = client.batch_execute("SET LOCAL enable_seqscan = off");
         self.await_query(disable_seqscan, ACTION).await?;
         for rule in rules {
-            let (size, plan) = (table_size_sql(rule), explain_sql(rule, rules));
+            let size = table_size_sql(rule);
             let size = self
                 .await_query(client.query_typed(&size, &[]), ACTION)
                 .await?;
@@ -44,6 +48,8 @@ impl PostgreSqlConnector {
             if rows < LARGE_TABLE_ROWS {
                 continue;
             }
+            let address_columns = self.find_address_columns(connection, rule).await?;
+            let plan = explain_sql(rule, rules, &address_columns);
             let plan = self
                 .await_query(client.query_typed(&plan, &[]), ACTION)
                 .await?;
@@ -58,7 +64,7 @@ impl PostgreSqlConnector {
                         "each erasure scans all of {}, because no index supports the rule's conditions{}. To create the index, run: {}",
                         rule.name,
                         if partitioned { PARTITIONED_TABLE_HINT } else { "" },
-                        create_index_sql(rule, partitioned)
+                        create_index_sql(rule, &address_columns, partitioned)
                     ),
                 ));
             }
@@ -66,6 +72,31 @@ impl PostgreSqlConnector {
         let reset_seqscan = client.batch_execute("SET LOCAL enable_seqscan TO DEFAULT");
         self.await_query(reset_seqscan, ACTION).await?;
         Ok(findings)
+    }
+
+    /// Returns the rule's columns that hold email addresses and need another index for them.
+    async fn find_address_columns<'r>(
+        &self,
+        connection: &TargetConnection,
+        rule: &'r ResolvedRule,
+    ) -> Result<Vec<&'r MatchColumn>, ConnectorError> {
+        let mut address_columns = Vec::new();
+        for column in &rule.columns {
+            if !column.comparison.distinguishes_addresses() {
+                continue;
+            }
+            let sql = format!(
+                "SELECT FROM (SELECT {}::pg_catalog.text AS v FROM {} AS t LIMIT {SAMPLE_ROWS}) AS s \
+                 WHERE v COLLATE pg_catalog.\"C\" OPERATOR(pg_catalog.~) {EMAIL_ADDRESS_REGEX} LIMIT 1",
+                rule.operand(format!("t.{}", quote_ident(&column.name))),
+                qualified_table(rule)
+            );
+            let sample = connection.session.client.query_typed(&sql, &[]);
+            if !self.await_query(sample, ACTION).await?.is_empty() {
+                address_columns.push(column);
+            }
+        }
+        Ok(address_columns)
     }
 }
 
@@ -83,11 +114,16 @@ fn table_size_sql(rule: &ResolvedRule) -> String {
 
 /// Returns an `EXPLAIN` of a lookup by all of a rule's columns, with values that are unknown to the
 /// planner.
-fn explain_sql(rule: &ResolvedRule, rules: &[ResolvedRule]) -> String {
+fn explain_sql(
+    rule: &ResolvedRule,
+    rules: &[ResolvedRule],
+    address_columns: &[&MatchColumn],
+) -> String {
     let columns = rule.columns.iter().map(|column| {
         let value = format!("(SELECT (NULL{})[1])", column.comparison.array_cast());
         let name = rule.operand(format!("t.{}", quote_ident(&column.name)));
-        column.comparison.condition(&name, &value)
+        let has_addresses = address_columns.contains(&column);
+        column.comparison.condition(&name, &value, has_addresses)
     });
     let join_conditions = rule.joins.iter().flat_map(|join| {
         let followed = join.rules.first().and_then(|index| rules.get(*index));
@@ -110,11 +146,17 @@ fn explain_sql(rule: &ResolvedRule, rules: &[ResolvedRule]) -> String {
 
 /// Returns the `CREATE INDEX` statement to recommend. Uses `CONCURRENTLY` where possible, so that
 /// writes are not blocked.
-fn create_index_sql(rule: &ResolvedRule, partitioned: bool) -> String {
-    let columns = rule
-        .columns
-        .iter()
-        .map(|c| c.comparison.index_key(rule.operand(quote_ident(&c.name))));
+fn create_index_sql(
+    rule: &ResolvedRule,
+    address_columns: &[&MatchColumn],
+    partitioned: bool,
+) -> String {
+    let columns = rule.columns.iter().map(|column| {
+        let operand = rule.operand(quote_ident(&column.name));
+        column
+            .comparison
+            .index_key(operand, address_columns.contains(&column))
+    });
     let pairs = rule.joins.iter().flat_map(|f| &f.column_pairs);
     let keys: Vec<String> = columns
         .chain(pairs.map(|l| rule.operand(quote_ident(&l.column))))
@@ -131,7 +173,6 @@ fn create_index_sql(rule: &ResolvedRule, partitioned: bool) -> String {
 mod tests {
     use super::super::column_types::MatchableType;
     use super::super::comparison::ColumnComparison;
-    use super::super::rules::MatchColumn;
     use super::*;
     use domicile_api::rights_targets::{Comparison, ComparisonMode};
 
@@ -160,7 +201,7 @@ mod tests {
             ..ResolvedRule::default()
         };
         assert_eq!(
-            create_index_sql(&rule, false),
+            create_index_sql(&rule, &[], false),
             "CREATE INDEX CONCURRENTLY ON \"shop\".\"member\" (\"tenant\", lower(btrim(\"mail\")))"
         );
     }

@@ -119,7 +119,7 @@ impl PostgreSqlConnector {
             .begin(connection, &begin_sql, statements::NO_OP_SQL)
             .await?;
         let rules = transaction.rules;
-        let layout = ParameterLayout::new(&rules);
+        let layout = ParameterLayout::new(&rules, batch);
         let batch_params = BatchParameters::new(&layout, batch);
         let parameters = batch_params.parameters();
         let action = format!("read {}", self.table_summary());

@@ -10,13 +10,16 @@
 pub mod export;
 pub mod guards;
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use super::BatchItem;
 use super::catalog::split_table_name;
 use super::clear_columns::ClearedColumn;
 use super::rules::{MatchColumn, ResolvedRule};
 use super::statements::quote_ident;
 use super::table_joins::TableJoin;
+use domicile_requests::identifier_variants::is_email_address;
 use domicile_requests::resolution::MAX_ACCOUNTS;
 
 /// The built-in equality operator, independent of the search path.
@@ -34,11 +37,14 @@ pub struct ParameterLayout<'r> {
     /// The rules that the statement applies, or all rules if unset. The tables of other rules are
     /// read only for joins.
     group: Option<&'r [usize]>,
+    /// The identifiers for which the batch has an email address. Only their columns are searched in any
+    /// letter case, so that all others keep using their ordinary indexes.
+    address_identifiers: BTreeSet<String>,
 }
 
 impl<'r> ParameterLayout<'r> {
     #[must_use]
-    pub fn new(rules: &'r [ResolvedRule]) -> Self {
+    pub fn new(rules: &'r [ResolvedRule], batch: &[BatchItem<'_>]) -> Self {
         let (mut sources, mut next_param): (Vec<(usize, &[MatchColumn])>, usize) = (Vec::new(), 1);
         let source_by_rule = rules.iter().map(|rule| {
             if rule.columns.is_empty() {
@@ -54,11 +60,20 @@ impl<'r> ParameterLayout<'r> {
             }))
         });
         let source_by_rule = source_by_rule.collect();
+        let values = batch
+            .iter()
+            .flat_map(|item| item.subject.identifiers.iter());
+        let addresses = values.filter(|(_, value)| is_email_address(value));
         Self {
             sources,
             source_by_rule,
             group: None,
+            address_identifiers: addresses.map(|(name, _)| name.to_owned()).collect(),
         }
+    }
+
+    fn has_addresses(&self, column: &MatchColumn) -> bool {
+        self.address_identifiers.contains(&column.identifier)
     }
 
     /// Returns a layout with the same parameters, for a statement that applies only the rules in
@@ -221,7 +236,9 @@ impl<'r> StatementBuilder<'r> {
             position = Some("s.n".into());
             for (i, column) in rule.columns.iter().enumerate() {
                 let name = rule.operand(format!("t.{}", quote_ident(&column.name)));
-                row_conditions.push(column.comparison.condition(&name, &format!("s.c{i}")));
+                let has_addresses = self.layout.has_addresses(column);
+                let value = format!("s.c{i}");
+                row_conditions.push(column.comparison.condition(&name, &value, has_addresses));
             }
         }
         row_conditions.extend(rule.filters.iter().map(|filter| filter.condition("t")));
@@ -272,7 +289,9 @@ impl<'r> StatementBuilder<'r> {
             };
             if let Some(select) = self.identifier_keys_sql(*index, rule, join) {
                 selects.push(select);
-                if !needs_stored_keys {
+                // The parent may store an address in another letter case than the request has.
+                let has_addresses = rule.columns.iter().any(|c| self.layout.has_addresses(c));
+                if !needs_stored_keys && !has_addresses {
                     continue;
                 }
             }
@@ -471,7 +490,7 @@ pub fn erase_sql(
             builder.unshared_conditions(rule),
         );
         counts.push(format!(
-            "SELECT {}, {}, pg_catalog.count(*) FROM {} AS t, {} WHERE {}{} AND NOT ({}) GROUP BY 2",
+            "SELECT {}, {}, pg_catalog.count(DISTINCT (t.tableoid, t.ctid)) FROM {} AS t, {} WHERE {}{} AND NOT ({}) GROUP BY 2",
             rules.len() + index,
             selection.position,
             qualified_table(rule),

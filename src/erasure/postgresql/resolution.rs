@@ -41,7 +41,7 @@ impl PostgreSqlConnector {
     ) -> Result<SubjectResults<Vec<Identifiers>>, ConnectorError> {
         let (mut matches, batch) = AccountMatches::new(resolution, subjects);
         let rule = self.begin_lookup(connection, resolution).await?;
-        let layout = ParameterLayout::new(std::slice::from_ref(&rule));
+        let layout = ParameterLayout::new(std::slice::from_ref(&rule), &batch);
         let columns = resolution
             .yields
             .values()

@@ -55,7 +55,7 @@ impl PostgreSqlConnector {
             .expansion
             .as_ref()
             .map_or(&self.rules, |e| &e.rules);
-        let layout = ParameterLayout::new(&transaction.rules);
+        let layout = ParameterLayout::new(&transaction.rules, &batch);
         let parameters = BatchParameters::new(&layout, &batch);
         let client = &connection.session.client;
         let mut counts = Vec::new();

@@ -10,7 +10,6 @@ use domicile_requests::portal::is_offered;
 use super::desk::external_host;
 use super::observe::ObservedState;
 use super::referenced_secrets::missing_key_message;
-use super::rule_checks::check_address_comparisons;
 
 /// Returns the portal's settings if the operator runs its pods.
 pub(super) fn served(spec: &RightsWorkflowSpec) -> Option<&PortalSpec> {
@@ -60,7 +59,6 @@ pub(super) fn check(spec: &RightsWorkflowSpec, portal: &PortalSpec) -> anyhow::R
         spec.identifiers.iter().any(|name| name == email),
         "the portal identifies data subjects by {email}: add it to spec.identifiers, or set spec.mail.emailIdentifier"
     );
-    check_address_comparisons(spec, email)?;
     for target in &spec.targets {
         let Some(system) = target.system(None::<()>, &[]) else {
             continue;

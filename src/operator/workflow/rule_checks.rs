@@ -417,48 +417,6 @@ fn check_mail(spec: &RightsWorkflowSpec, mail: &MailSpec) -> anyhow::Result<()> 
     check_declared(spec, &mail.email_identifier)
 }
 
-/// The portal's visitors type their address in any case, and an opt-out that matches no row closes without a task.
-pub(super) fn check_address_comparisons(
-    spec: &RightsWorkflowSpec,
-    email: &str,
-) -> anyhow::Result<()> {
-    let check = |place: &str, columns: &BTreeMap<String, String>, compare: &[&Comparison]| {
-        for (column, _) in columns.iter().filter(|(_, name)| *name == email) {
-            ensure!(
-                compare
-                    .iter()
-                    .any(|comparison| comparison.column == *column),
-                "visitors type their address in any case: add compare: [{{column: {column}, like: CaseInsensitive}}] to {place}"
-            );
-        }
-        Ok(())
-    };
-    if let Some(resolve) = &spec.resolve {
-        // The lookup also returns the address as its table stores it.
-        return check(
-            "spec.resolve",
-            &resolve.columns,
-            &Vec::from_iter(&resolve.compare),
-        );
-    }
-    for sql in spec.targets.iter().filter_map(SqlRules::from_target) {
-        for rule in sql.opt_out {
-            let same_table = sql.erase.iter().filter(|erase| erase.table == rule.table);
-            let compare = Vec::from_iter(
-                same_table
-                    .flat_map(|erase| &erase.compare)
-                    .chain(&rule.compare),
-            );
-            check(
-                &format!("the optOut rule for table {}", rule.table),
-                &rule.columns,
-                &compare,
-            )?;
-        }
-    }
-    Ok(())
-}
-
 fn check_opt_out(
     spec: &RightsWorkflowSpec,
     sql: &SqlRules<'_>,

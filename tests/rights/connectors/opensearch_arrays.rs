@@ -196,3 +196,27 @@ async fn keeps_elements_that_are_appended_concurrently() {
     let members = room["members"].as_array().unwrap();
     assert!(members.len() == 100 && !members.contains(&json!(ADA)));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: OpenSearch is a large program that `make setup` doesn't install"]
+async fn only_addresses_match_in_any_case() {
+    let fixture = OpenSearchFixture::new().await;
+    let stored = ["ADA@x.y", "ada@X.y", "\u{e0}da@x.y", "Cy"];
+    let mut documents = stored.map(|to| ("mail", json!({"to": to}))).to_vec();
+    documents.push(("chat", json!({"members": stored})));
+    fixture.server.index_documents(&documents).await;
+    let rules = [
+        rule("mail", &[("to.keyword", "email")]),
+        take_out_rule("chat", "members.keyword", "members"),
+    ];
+    let connector = fixture.connector_for_rules("cases", &rules);
+    let people = [batch_with_email("Ada@x.y"), batch_with_email("cy")].concat();
+    let (_, items) = export_ok(&*connector, &people[0]).await;
+    assert_eq!(items.len(), 3, "{items:?}");
+    let evidence = erase_ok(&*connector, &people).await;
+    assert_absent(&*connector, &people, &evidence).await;
+    assert_eq!(evidence[0]["documents"], json!({"mail": 2, "chat": 1}));
+    assert_eq!(sources(&fixture, "mail").await.len(), 2);
+    let chat = json!({"members": stored[2..]});
+    assert_eq!(sources(&fixture, "chat").await, [chat]);
+}

@@ -167,10 +167,10 @@ async fn export_selects_same_rows_as_erasure() {
     assert_eq!(
         rows,
         [
-            // For Bob's bookings, the export shows only that Eva was the seller.
             r#"booking {"guest":"eva@x.org","id":1,"person":1,"seller":2}"#,
+            r#"booking {"guest":"eva@x.org","id":2,"person":2,"seller":1}"#,
             r#"booking {"guest":"x","id":5,"person":1,"seller":1}"#,
-            r#"booking {"seller":1}"#,
+            // For Bob's booking with another guest, the export shows only that Eva was the seller.
             r#"booking {"seller":1}"#,
             // A row that is already cleared still belongs to Eva.
             r#"invoice {"id":1,"name":"Eva","person":1,"total":10}"#,
@@ -178,11 +178,12 @@ async fn export_selects_same_rows_as_erasure() {
             r#"names {"id":1,"name":"Eva"}"#,
             r#"person {"id":1,"mail":"Eva@x.org ","name":"Eva"}"#,
             r#"ticket {"booking":1,"id":1}"#,
+            r#"ticket {"booking":2,"id":2}"#,
         ]
     );
     assert_eq!(
         row_counts(&evidence),
-        ["booking 4", "invoice 2", "names 1", "person 1", "ticket 1"]
+        ["booking 4", "invoice 2", "names 1", "person 1", "ticket 2"]
     );
 }
 

@@ -92,7 +92,8 @@ async fn text_matches_across_whitespace_and_unicode_normalization() {
         (" a@x.y\u{a0}", vec!["Ada"]),
         ("zoe\u{308}@x.y", vec!["Zoe"]),
         ("no\u{eb}l@x.y ", vec!["Noel"]),
-        ("A@x.y", vec![]),
+        ("A@x.y", vec!["Ada"]),
+        ("ZO\u{cb}@x.y", vec!["Zoe"]),
         // A leading zero is significant in a text column.
         ("012", vec!["Twelve"]),
         ("12", vec!["Dozen"]),

@@ -140,13 +140,13 @@ fn element_conditions_use_source_paths() {
     let identifiers: Identifiers = [("a", "x"), ("b", "y")].into_iter().collect();
     let query = subject_query(&visits, &fields(), &identifiers).unwrap();
     let element = json!([
-        {"paths": ["a"], "texts": ["x"], "folded": false},
-        {"paths": ["b"], "texts": ["y"], "folded": false},
+        {"paths": ["a"], "texts": ["x"], "folded": []},
+        {"paths": ["b"], "texts": ["y"], "folded": []},
     ]);
     assert_eq!(json!(query.element_conditions), element);
-    assert_eq!(subjects_per_query(&visits), 102);
+    assert_eq!(subjects_per_query(&visits, 0), 102);
     visits.fields.insert("id".into(), "a".into());
-    assert_eq!(subjects_per_query(&visits), 1);
+    assert_eq!(subjects_per_query(&visits, 0), 1);
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn empty_query_matches_nothing() {
     let match_none = json!({"match_none": {}});
     assert_eq!(any_of(&[]), match_none);
     assert_eq!(query(&rule(&[]), &[("a", "1")]).unwrap(), match_none);
-    assert_eq!(subjects_per_query(&rule(&[("a", "a")])), 170);
+    assert_eq!(subjects_per_query(&rule(&[("a", "a")]), 0), 170);
 }
 
 proptest! {

@@ -222,7 +222,7 @@ mod tests {
             rule(1, text_column("a"), &[]),
             rule(1, text_column("b"), &["b"]),
         ];
-        let (layout, groups) = (ParameterLayout::new(&rules), export_groups(&rules));
+        let (layout, groups) = (ParameterLayout::new(&rules, &[]), export_groups(&rules));
         let columns = [ExportColumn {
             name: "o\"k".into(),
             encoding: ColumnEncoding::FixedLength,

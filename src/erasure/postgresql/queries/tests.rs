@@ -45,7 +45,7 @@ fn delete_matches_all_columns() {
     quoted_rule.table = "Ord\"ers".into();
     let rules = [quoted_rule];
     assert_eq!(
-        erase_sql(&rules, &ParameterLayout::new(&rules), false),
+        erase_sql(&rules, &ParameterLayout::new(&rules, &[]), false),
         "WITH d0 AS (DELETE FROM \"shop\".\"Ord\"\"ers\" AS t USING unnest($1::pg_catalog.int4[], \
          $2::pg_catalog.int8[], $3::pg_catalog.text[]::\"public\".citext[]) AS s(n, c0, c1) \
          WHERE t.\"id\" OPERATOR(pg_catalog.=) s.c0 AND t.\"mail\" OPERATOR(\"public\".=) s.c1 RETURNING s.n AS n) \
@@ -61,7 +61,7 @@ fn probe_checks_cleared_columns() {
         vec![column("id", MatchableType::Integer, None)],
         &["a", "b"],
     )];
-    let layout = ParameterLayout::new(&rules);
+    let layout = ParameterLayout::new(&rules, &[]);
     let sql = erase_sql(&rules, &layout, false);
     assert!(
         sql.contains("SET \"a\" = NULL, \"b\" = NULL FROM unnest("),
@@ -83,7 +83,7 @@ fn rules_share_identical_parameters() {
             &[],
         ),
     ];
-    let layout = ParameterLayout::new(&rules);
+    let layout = ParameterLayout::new(&rules, &[]);
     let first_params: Vec<usize> = layout.sources.iter().map(|(first, _)| *first).collect();
     assert_eq!(first_params, [1, 3]);
     let sources: Vec<_> = (0..3).map(|index| layout.source_index(index)).collect();
@@ -107,7 +107,7 @@ fn finds_child_rows_through_parent_rows() {
         }],
     }];
     let rules = [parent, child];
-    let sql = erase_sql(&rules, &ParameterLayout::new(&rules), false);
+    let sql = erase_sql(&rules, &ParameterLayout::new(&rules, &[]), false);
     // The child rows are found even if the parent row is cleared or gone.
     assert!(
         sql.contains(

@@ -10,7 +10,6 @@ fn cluster_with_portal(change: impl Fn(&mut Value)) -> FakeCluster {
         add_operations(&mut workflow.spec);
         let mut spec = json!(workflow.spec);
         spec["mail"]["emailIdentifier"] = json!("login");
-        spec["resolve"]["compare"] = json!([{ "column": "name", "like": "AnyCase" }]);
         spec["portal"] = json!({ "url": "https://rights.example.com", "otherMethods": "Call us." });
         change(&mut spec);
         workflow.spec = serde_json::from_value(spec).unwrap();
@@ -75,7 +74,6 @@ fn portal_that_cannot_work_is_refused() {
     for (parent, field, value, expected) in [
         ("", "mail", Value::Null, "add spec.mail"),
         ("", "resolve", Value::Null, "add spec.resolve"),
-        ("/resolve", "compare", json!([]), "like: CaseInsensitive"),
         ("", "desk", desk, "the desk's host name"),
         (
             "",

@@ -21,7 +21,8 @@ CREATE TABLE customers (id bigint PRIMARY KEY, email text, name text);
 CREATE TABLE orders (n bigserial PRIMARY KEY, customer_id bigint NOT NULL REFERENCES customers, what text);
 CREATE TABLE mails (n bigserial PRIMARY KEY, address text NOT NULL, body text);
 CREATE INDEX ON orders (customer_id);
-CREATE INDEX ON mails (address);";
+CREATE INDEX ON mails (address);
+CREATE INDEX ON mails (lower(btrim(address)));";
 
 struct PostgresSystem(PostgresFixture, &'static str);
 
