@@ -13,6 +13,8 @@
 //! - `json`: converts BSON documents for an export
 //! - `queries`: builds filters and write statements from a rule
 //! - `array_elements`: builds them for arrays that several data subjects share
+//! - `shared_arrays`: stops an erasure that would affect the others in such an array
+//! - `addresses`: finds email addresses in any letter case
 //! - `values`: converts identifiers to BSON values
 //! - `validation`: rejects invalid rules without connecting
 //! - `collections`: rejects missing or unusable collections, such as views
@@ -22,6 +24,7 @@
 //! - `login`: configures TLS and X.509 authentication
 //! - `error`: classifies MongoDB's errors
 
+mod addresses;
 mod array_elements;
 mod checks;
 mod client;
@@ -34,6 +37,7 @@ mod json;
 mod login;
 mod queries;
 mod sampling;
+mod shared_arrays;
 mod validation;
 mod values;
 
@@ -58,6 +62,7 @@ use domicile_erasure::connector::{
     residue_or_default,
 };
 use domicile_erasure::export::ExportWriter;
+use domicile_erasure::guards::ErasureGuards;
 use domicile_erasure::identifiers::check_requirements;
 use domicile_requests::evidence::{Counts, Evidence, Fact, StandbyCounts};
 use domicile_requests::model::Finding;
@@ -145,7 +150,13 @@ impl MongoDbConnector {
             .collect()
     }
 
-    fn subject_states(&self, subjects: &[Subject<'_>]) -> SubjectStates {
+    /// Builds the queries of each data subject, with the spellings that the collections have now.
+    async fn subject_states(
+        &self,
+        client: &MongoClient,
+        subjects: &[Subject<'_>],
+        options: &ReadOptions,
+    ) -> Result<SubjectStates, TargetError> {
         let states = subjects.iter().map(|subject| {
             Ok(SubjectState {
                 queries: self.subject_queries(*subject)?,
@@ -153,7 +164,38 @@ impl MongoDbConnector {
                 error: None,
             })
         });
-        states.collect()
+        let mut states: SubjectStates = states.collect();
+        for (rule_index, rule) in self.rules.iter().enumerate() {
+            let active = states.iter_mut().flatten();
+            let queries = active.filter_map(|state| state.queries.get_mut(rule_index));
+            let queries = queries.collect();
+            client.add_stored_spellings(rule, queries, options).await?;
+        }
+        Ok(states)
+    }
+
+    /// Fails the data subjects whose erasure would affect others, before anything of theirs is erased.
+    async fn guard_shared_arrays(
+        &self,
+        client: &MongoClient,
+        states: &mut SubjectStates,
+        guards: ErasureGuards<'_>,
+    ) -> Result<(), TargetError> {
+        let options = self.primary_read_options();
+        for (rule_index, rule) in self.rules.iter().enumerate() {
+            let active = states.iter().flatten();
+            let queries = active.filter_map(|state| state.queries.get(rule_index));
+            let queries: Vec<&SubjectQuery> = queries.collect();
+            let errors = client
+                .guard_shared_arrays(rule, &queries, guards, &options)
+                .await?;
+            for (state, error) in states.iter_mut().filter(|s| s.is_ok()).zip(errors) {
+                if let Some(error) = error {
+                    *state = Err(error);
+                }
+            }
+        }
+        Ok(())
     }
 
     fn primary_read_options(&self) -> ReadOptions {
@@ -216,9 +258,13 @@ impl MongoDbConnector {
     async fn erase_subjects(
         &self,
         subjects: &[Subject<'_>],
+        guards: ErasureGuards<'_>,
     ) -> Result<SubjectResults<Evidence>, TargetError> {
         let (client, _) = self.connect_and_validate(&self.erase_client).await?;
-        let mut states = self.subject_states(subjects);
+        let options = self.primary_read_options();
+        let mut states = self.subject_states(&client, subjects, &options).await?;
+        self.guard_shared_arrays(&client, &mut states, guards)
+            .await?;
         let mut active: Vec<&mut SubjectState> = states.iter_mut().flatten().collect();
         let (mut operation_time, mut erased_uncounted) = (None, false);
         let collections = BTreeSet::from_iter(
@@ -298,8 +344,6 @@ impl MongoDbConnector {
         erasure_evidence: &[Evidence],
     ) -> Result<SubjectResults<Presence>, TargetError> {
         let (client, topology) = self.connect_and_validate(&self.probe_client).await?;
-        let mut states = self.subject_states(subjects);
-        let mut active: Vec<&mut SubjectState> = states.iter_mut().flatten().collect();
         let options = ReadOptions {
             // A stale primary never reaches the erasure's oplog position, so it cannot answer. On a
             // sharded cluster, mongos has its own clock.
@@ -310,6 +354,8 @@ impl MongoDbConnector {
                 .filter(|_| !topology.sharded),
             ..self.primary_read_options()
         };
+        let mut states = self.subject_states(&client, subjects, &options).await?;
+        let mut active: Vec<&mut SubjectState> = states.iter_mut().flatten().collect();
         let counts_by_rule = self.count_by_rule(&client, &active, &options).await?;
         for counts in counts_by_rule {
             for (state, count) in active.iter_mut().zip(counts) {
@@ -402,8 +448,14 @@ impl MongoDbConnector {
         subject: Subject<'_>,
         writer: &mut dyn ExportWriter,
     ) -> Result<Evidence, TargetError> {
-        let queries = self.subject_queries(subject)?;
+        let mut queries = self.subject_queries(subject)?;
         let (client, topology) = self.connect_and_validate(&self.probe_client).await?;
+        let options = self.primary_read_options();
+        for (rule, query) in self.rules.iter().zip(&mut queries) {
+            client
+                .add_stored_spellings(rule, vec![query], &options)
+                .await?;
+        }
         let counts = client
             .export(&self.rules, &queries, writer, &self.limits)
             .await?;
@@ -442,8 +494,16 @@ impl Connector for MongoDbConnector {
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.erase_guarded(subjects, ErasureGuards::default())
+    }
+
+    fn erase_guarded<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        guards: ErasureGuards<'a>,
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         self.limits
-            .with_timeout(self.erase_subjects(subjects))
+            .with_timeout(self.erase_subjects(subjects, guards))
             .boxed()
     }
 

@@ -119,7 +119,8 @@ pub trait Connector: Send + Sync {
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>>;
 
-    /// Like [`Self::erase`], but commits only what `guards` allow. Only SQL targets can do that.
+    /// Like [`Self::erase`], but commits only what `guards` allow. SQL targets apply all of
+    /// them, and the others only the accepted omissions.
     fn erase_guarded<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],

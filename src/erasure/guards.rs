@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use domicile_api::rights_targets::Resolution;
-use domicile_requests::model::Identifiers;
+use domicile_requests::model::{Finding, Identifiers};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 use crate::bisection::{BatchItem, ConnectorError};
@@ -23,6 +23,8 @@ pub struct ErasureGuards<'a> {
     pub scanned: Option<&'a TargetVersion>,
     /// `spec.resolve`, if the accounts are in this target.
     pub resolution: Option<&'a Resolution>,
+    /// The names of the target's entries in `spec.acceptedOmissions`.
+    pub accepted_omissions: &'a [&'a str],
     /// Whether to return [row keys](crate::row_keys), which the caller must take out of the evidence.
     pub returns_keys: bool,
 }
@@ -44,6 +46,20 @@ impl<'a> ErasureGuards<'a> {
             subject: Subject { identifiers },
         };
         self.held.iter().enumerate().map(item).collect()
+    }
+
+    /// Fails unless an administrator has accepted `omission`, which reports a rule that erases too much.
+    pub fn check_accepted(&self, omission: &Finding) -> Result<(), TargetError> {
+        let mut accepted = self.accepted_omissions.iter();
+        if accepted.any(|name| omission.matches_acceptance(name)) {
+            return Ok(());
+        }
+        let message = format!(
+            "the erasure waits for the omission `{}`: {}",
+            omission.name(),
+            omission.detail
+        );
+        Err(TargetError::new(FailureReason::Refused, message))
     }
 
     /// Fails unless the coverage scan has seen the `current` state.

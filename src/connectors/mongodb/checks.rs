@@ -9,12 +9,12 @@
 use futures::TryStreamExt as _;
 use mongodb::bson::{Document, doc, oid::ObjectId};
 
-use super::MongoDbConnector;
 use super::array_elements::one_of;
 use super::client::{MongoClient, with_timeout};
 use super::collections::{CollectionInfos, validate_collection};
 use super::error::Action;
 use super::queries::{SubjectQuery, erase_statements, only_filter_values};
+use super::{MongoDbConnector, addresses};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::rule_error_to_finding;
 use domicile_requests::model::{Finding, Severity};
@@ -153,12 +153,12 @@ impl MongoClient {
         Ok(true)
     }
 
-    /// Recommends an index if the collection is large and has no usable one.
+    /// Recommends the indexes that a large collection lacks.
     async fn check_index(
         &self,
         rule: &CollectionErasure,
         connector: &MongoDbConnector,
-    ) -> Result<Option<Finding>, TargetError> {
+    ) -> Result<Vec<Finding>, TargetError> {
         let (name, timeout) = (&rule.collection, connector.limits.response);
         let collection = self.database.collection::<Document>(name);
         let action = Action::new(&self.login, "check the collection's indexes");
@@ -169,20 +169,34 @@ impl MongoClient {
         )
         .await?;
         if documents < MIN_DOCUMENTS_FOR_INDEX_ADVICE {
-            return Ok(None);
+            return Ok(Vec::new());
         }
         let indexes = async {
             let indexes = collection.list_indexes().await?.with_type::<Document>();
             indexes.try_collect::<Vec<_>>().await
         };
         let indexes = with_timeout(timeout, indexes, &action.with_privilege("listIndexes")).await?;
-        Ok(field_to_index(rule, &indexes).map(|field| {
+        let exact = field_to_index(rule, &indexes);
+        let exact = exact.map(|field| (field, "{collation: {locale: \"simple\"}}".to_owned()));
+        let mut missing: Vec<(&str, String)> = exact.into_iter().collect();
+        for field in rule.fields.keys() {
+            let mut any_case = indexes
+                .iter()
+                .filter(|index| addresses::ignores_case(index));
+            if !any_case.any(|index| leading_field(index) == Some(field))
+                && self.holds_addresses(rule, field, &connector.limits).await?
+            {
+                missing.push((field, addresses::index_options(field)));
+            }
+        }
+        let findings = missing.into_iter().map(|(field, options)| {
             let message = format!(
                 "no usable index covers the rule for collection {name}, so every batch of requests scans all {documents} documents. \
-                 Create one with db.getCollection(\"{name}\").createIndex({{\"{field}\": 1}}, {{collation: {{locale: \"simple\"}}}})"
+                 Create one with db.getCollection(\"{name}\").createIndex({{\"{field}\": 1}}, {options})"
             );
             Finding::new(Severity::Advice, message)
-        }))
+        });
+        Ok(findings.collect())
     }
 }
 
@@ -256,17 +270,20 @@ fn collection_findings(rule: &CollectionErasure, collection: &Document) -> Vec<F
     findings
 }
 
-/// Returns a field to index if no usable index starts with one of the rule's fields. Partial
-/// indexes are not usable, and an index with a collation cannot serve exact matches.
+/// Returns the field that an index starts with, unless the index is partial.
+fn leading_field(index: &Document) -> Option<&String> {
+    let field = index.get_document("key").ok()?.keys().next();
+    field.filter(|_| !index.contains_key("partialFilterExpression"))
+}
+
+/// Returns a field to index if no index starts with one of the rule's fields. An index with a
+/// collation cannot serve exact matches.
 fn field_to_index<'r>(rule: &'r CollectionErasure, indexes: &[Document]) -> Option<&'r str> {
-    let leading_field = |index: &Document| {
-        let usable =
-            !index.contains_key("collation") && !index.contains_key("partialFilterExpression");
-        let key = index.get_document("key").ok()?;
-        key.keys().next().filter(|_| usable).cloned()
-    };
-    let mut indexed = indexes.iter().filter_map(leading_field);
-    if indexed.any(|field| rule.fields.contains_key(&field)) {
+    let exact = indexes
+        .iter()
+        .filter(|index| !index.contains_key("collation"));
+    let mut indexed = exact.filter_map(leading_field);
+    if indexed.any(|field| rule.fields.contains_key(field)) {
         return None;
     }
     rule.fields.keys().next().map(String::as_str)

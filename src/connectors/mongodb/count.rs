@@ -31,6 +31,8 @@ pub struct ReadOptions {
     pub after: Option<bson::Timestamp>,
     /// The timeout for each response.
     pub timeout: Duration,
+    /// Replaces the [`simple_collation`].
+    pub collation: Option<Collation>,
 }
 
 /// Returns the collation for binary string comparison. A collection's default collation may treat
@@ -84,7 +86,7 @@ impl MongoClient {
         Ok(counts)
     }
 
-    async fn aggregate(
+    pub async fn aggregate(
         &self,
         rule: &CollectionErasure,
         pipeline: Vec<Document>,
@@ -100,7 +102,7 @@ impl MongoClient {
         let collection = self.database.collection::<Document>(&rule.collection);
         let mut aggregation = collection
             .aggregate(pipeline)
-            .collation(simple_collation())
+            .collation(options.collation.clone().unwrap_or_else(simple_collation))
             // The default of 101 rows would cost a second round trip.
             .batch_size(ROWS_PER_RESPONSE)
             .max_time(options.timeout * 4 / 5)
@@ -139,6 +141,7 @@ impl MongoClient {
                 secondary: Some(secondary.clone()),
                 after: topology.operation_time,
                 timeout: limits.replication,
+                collation: None,
             };
             let check = self.is_erased_on_member(rules, queries_by_rule, options);
             checks.push(tokio::time::timeout(limits.replication, check).boxed());

@@ -59,6 +59,23 @@ impl SubjectQuery {
         }
     }
 
+    /// Returns the values that a `where` field may hold for the data subject.
+    #[must_use]
+    pub fn values(&self, field: &str) -> &[Bson] {
+        self.subject_conditions
+            .get(field)
+            .map_or(&[], Vec::as_slice)
+    }
+
+    pub fn add_values(&mut self, field: &str, added: impl Iterator<Item = Bson>) {
+        let values = self.subject_conditions.entry(field.to_owned()).or_default();
+        for value in added {
+            if !values.contains(&value) {
+                values.push(value);
+            }
+        }
+    }
+
     /// Returns the selector for the data subject's array elements, if the rule sets `takeOut`.
     #[must_use]
     pub fn element_selector(&self) -> Option<ElementSelector<'_>> {
@@ -154,6 +171,16 @@ pub fn restrict_to_unerased(rule: &CollectionErasure, filter: Document) -> Docum
         .map(|field| doc! {field: {"$exists": true}})
         .collect();
     doc! {"$and": [filter, {"$or": field_exists}]}
+}
+
+/// Returns a `$project` stage that keeps only `field`.
+#[must_use]
+pub fn project_field(field: &str) -> Document {
+    let mut fields = doc! {field: 1};
+    if field.split('.').next() != Some("_id") {
+        fields.insert("_id", 0);
+    }
+    doc! {"$project": fields}
 }
 
 /// Returns a `$group` stage that counts documents by the values of the rule's `where` fields.

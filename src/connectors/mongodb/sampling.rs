@@ -12,13 +12,13 @@ use mongodb::bson::{Document, doc};
 
 use super::client::{MongoClient, with_timeout};
 use super::error::Action;
-use super::json::to_export_record;
-use crate::collateral_loss::CollateralLoss;
-use crate::shared_documents::{
-    find_shared_array, polymorphic_id_finding, relative_path, shared_array_finding,
-};
+use super::queries::project_field;
+use super::shared_arrays::{find_collateral_loss, has_several_elements};
+use super::values::scalar_values;
+use crate::shared_documents::polymorphic_id_finding;
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
+use domicile_requests::identifier_variants::is_email_address;
 use domicile_requests::model::Finding;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -36,16 +36,8 @@ impl MongoClient {
         for field in rule.fields.keys() {
             for order in [-1, 1] {
                 let documents = self.sample_arrays(rule, field, order, limits).await?;
-                let arrays = documents.into_iter().filter_map(|document| {
-                    let (document, _) = to_export_record(&rule.collection, 1, document);
-                    find_shared_array(&document, field)
-                });
-                let losses =
-                    arrays.filter_map(|array| Some((collateral_loss(rule, field, &array)?, array)));
-                findings.extend(
-                    losses
-                        .map(|(loss, array)| shared_array_finding(&rule.collection, &array, loss)),
-                );
+                let documents = documents.into_iter();
+                findings.extend(documents.filter_map(|d| find_collateral_loss(rule, field, d)));
             }
         }
         findings.sort();
@@ -72,6 +64,23 @@ impl MongoClient {
             ));
         }
         Ok(findings)
+    }
+
+    /// Returns whether `field` holds an email address in one of the newest documents.
+    pub async fn holds_addresses(
+        &self,
+        rule: &CollectionErasure,
+        field: &str,
+        limits: &ConnectorLimits,
+    ) -> Result<bool, TargetError> {
+        let pipeline = vec![
+            doc! {"$sort": {"_id": -1}},
+            doc! {"$limit": SAMPLE_SIZE},
+            project_field(field),
+        ];
+        let rows = self.run_sample(rule, pipeline, limits).await?;
+        let mut values = rows.iter().flat_map(scalar_values);
+        Ok(values.any(|value| value.as_str().is_some_and(is_email_address)))
     }
 
     /// Returns the names of the fields that share a parent object with `field` in the newest
@@ -112,15 +121,11 @@ impl MongoClient {
         order: i32,
         limits: &ConnectorLimits,
     ) -> Result<Vec<Document>, TargetError> {
-        let ends = field.match_indices('.').map(|(end, _)| end);
-        let arrays = ends.chain([field.len()]);
-        let arrays = arrays.filter_map(|end| field.get(..end));
-        let has_second_element = arrays.map(|array| doc! {format!("{array}.1"): {"$exists": true}});
         let pipeline = vec![
             doc! {"$sort": {"_id": order}},
             doc! {"$limit": SAMPLE_SIZE},
-            doc! {"$match": {"$or": has_second_element.collect::<Vec<_>>()}},
-            doc! {"$project": {"_id": field == "_id", field: 1}},
+            doc! {"$match": has_several_elements(field)},
+            project_field(field),
         ];
         self.run_sample(rule, pipeline, limits).await
     }
@@ -142,54 +147,5 @@ impl MongoClient {
             Err(error) if error.reason == FailureReason::Timeout => Ok(Vec::new()),
             rows => rows,
         }
-    }
-}
-
-/// Returns what the other data subjects in `array` would lose to a rule that matches on `field`.
-fn collateral_loss(rule: &CollectionErasure, field: &str, array: &str) -> Option<CollateralLoss> {
-    if let Some(take_out) = &rule.take_out {
-        // `takeOut` affects others only if a removed element itself holds several data subjects.
-        let deeper = relative_path(array, take_out).is_some_and(|rest| !rest.is_empty());
-        return (relative_path(field, take_out).is_some() && deeper)
-            .then_some(CollateralLoss::Documents);
-    }
-    if rule.clear_fields.is_empty() {
-        return Some(CollateralLoss::Documents);
-    }
-    let mut cleared = rule.clear_fields.iter();
-    let is_cleared = |field: &String| {
-        relative_path(field, array)
-            .or(relative_path(array, field))
-            .is_some()
-    };
-    cleared.any(is_cleared).then_some(CollateralLoss::Array)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn collateral_loss_depends_on_rule_type() {
-        let mut rule = CollectionErasure {
-            collection: "chat".into(),
-            fields: [("members.id".into(), "id".into())].into(),
-            ..CollectionErasure::default()
-        };
-        let losses = |rule: &CollectionErasure| collateral_loss(rule, "members.id", "members");
-        assert_eq!(losses(&rule), Some(CollateralLoss::Documents));
-        for (field, expected) in [
-            ("members", Some(CollateralLoss::Array)),
-            ("members.name", Some(CollateralLoss::Array)),
-            ("title", None),
-        ] {
-            rule.clear_fields = vec![field.into()];
-            assert_eq!(losses(&rule), expected, "{field}");
-        }
-        rule.clear_fields.clear();
-        rule.take_out = Some("members".into());
-        assert_eq!(losses(&rule), None);
-        let deeper = collateral_loss(&rule, "members.id", "members.children");
-        assert_eq!(deeper, Some(CollateralLoss::Documents));
     }
 }

@@ -7,7 +7,9 @@
 
 use std::str::FromStr as _;
 
-use mongodb::bson::{Binary, Bson, Decimal128, Uuid, oid::ObjectId, uuid::UuidRepresentation};
+use mongodb::bson::{
+    Binary, Bson, Decimal128, Document, Uuid, oid::ObjectId, uuid::UuidRepresentation,
+};
 
 use crate::templates::spellings;
 use domicile_erasure::export_values::is_same_number;
@@ -60,6 +62,22 @@ fn add_number(text: &str, add: &mut impl FnMut(Bson)) {
     {
         add(Bson::Decimal128(number));
     }
+}
+
+/// Returns the values at any depth of a document, other than arrays, objects and null.
+#[must_use]
+pub fn scalar_values(document: &Document) -> Vec<&Bson> {
+    let mut pending: Vec<&Bson> = document.values().collect();
+    let mut scalars = Vec::new();
+    while let Some(value) = pending.pop() {
+        match value {
+            Bson::Array(items) => pending.extend(items),
+            Bson::Document(object) => pending.extend(object.values()),
+            Bson::Null => {}
+            scalar => scalars.push(scalar),
+        }
+    }
+    scalars
 }
 
 /// Returns whether a field value, or an element of it, equals one of the candidates.

@@ -2,7 +2,8 @@
 //! array, and the other subjects' elements remain.
 
 use domicile::api::rights_targets::CollectionErasure;
-use domicile::connectors::{Connector, Presence};
+use domicile::connectors::{Connector, FailureReason, Presence};
+use domicile::erasure::guards::ErasureGuards;
 use domicile::requests::evidence::Evidence;
 use domicile::requests::model::{Identifiers, Severity};
 use futures::TryStreamExt as _;
@@ -11,7 +12,8 @@ use serde_json::{Value, json};
 
 use super::mongodb::{MongoDbFixture, target};
 use super::suite::{
-    ExportItem, TargetFixture, assert_absent, erase, erase_ok, export_ok, identifiers, probe,
+    ExportItem, TargetFixture, as_subjects, assert_absent, erase, erase_ok, export_ok, identifiers,
+    probe,
 };
 
 /// Builds a rule that removes the matching elements from `array`, or deletes the document if
@@ -269,4 +271,73 @@ async fn keeps_elements_that_are_appended_concurrently() {
         .await
         .unwrap();
     assert_eq!(presences, [Ok(Presence::Present)]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: MongoDB is a large program that `make setup` doesn't install"]
+async fn shared_array_outside_the_sample_stops_only_its_own_erasure() {
+    let fixture = MongoDbFixture::new().await;
+    let household = |id: i32| match id {
+        2500 => doc! {"_id": id, "members": [{"email": ADA}, {"email": BOB}]},
+        _ => doc! {"_id": id, "members": [{"email": format!("{id}@x.y")}]},
+    };
+    let households = fixture.collection("household");
+    households
+        .insert_many((0..5000).map(household))
+        .await
+        .unwrap();
+    let rules = vec![rule("household", "members.email", "")];
+    let connector = fixture.connector_for_target(&target(rules));
+
+    let people = [batch_with_email(ADA), batch_with_email("7@x.y")].concat();
+    let results = erase(&*connector, &people).await.unwrap();
+    let error = results[0].as_ref().unwrap_err();
+    assert_eq!(error.reason, FailureReason::Refused);
+    assert!(error.detail.contains("takeOut: members"), "{error}");
+    assert_eq!(results[1].as_ref().unwrap().found(), Some(true));
+    assert_eq!(households.count_documents(doc! {}).await.unwrap(), 4999);
+
+    let guards = ErasureGuards {
+        accepted_omissions: &["household.members"],
+        ..ErasureGuards::default()
+    };
+    let subjects = as_subjects(&people[..1]);
+    let results = connector.erase_guarded(&subjects, guards).await.unwrap();
+    assert_eq!(results[0].as_ref().unwrap().found(), Some(true));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: MongoDB is a large program that `make setup` doesn't install"]
+async fn only_addresses_match_in_any_case() {
+    let fixture = MongoDbFixture::new().await;
+    let stored = ["ADA@x.y", "ada@X.y", "\u{e0}da@x.y", "Cy"];
+    let others = (4..10_010).map(|n| format!("{n}@x.y"));
+    let mails = stored.map(str::to_owned).into_iter().chain(others);
+    let mails = mails.map(|to| doc! {"to": to});
+    fixture.collection("mail").insert_many(mails).await.unwrap();
+    let chat = doc! {"_id": 1, "members": stored.to_vec()};
+    fixture.collection("chat").insert_one(chat).await.unwrap();
+    let rules = vec![rule("mail", "to", ""), rule("chat", "members", "members")];
+    let connector = fixture.connector_for_target(&target(rules));
+
+    let advises_index = async || {
+        let findings = connector.check().await.unwrap();
+        findings.iter().any(|f| f.detail.contains("strength: 2"))
+    };
+    assert!(advises_index().await);
+    let index = doc! {"key": {"to": 1}, "name": "to_any_case", "collation": {"locale": "en", "strength": 2}};
+    let collection = fixture.collection("mail");
+    let database = collection.client().database(&collection.namespace().db);
+    let command = doc! {"createIndexes": "mail", "indexes": [index]};
+    database.run_command(command).await.unwrap();
+    assert!(!advises_index().await);
+
+    let people = [batch_with_email("Ada@x.y"), batch_with_email("cy")].concat();
+    let (_, items) = export_ok(&*connector, &people[0]).await;
+    assert_eq!(items.len(), 3, "{items:?}");
+    let evidence = erase_and_verify(&*connector, &people).await;
+    assert_eq!(evidence["documents"], json!({"mail": 2, "chat": 1}));
+    let chat = doc! {"_id": 1, "members": &stored[2..]};
+    assert_eq!(all_documents(&fixture, "chat").await, [chat]);
+    assert_eq!(collection.count_documents(doc! {}).await.unwrap(), 10_008);
 }

@@ -1,0 +1,122 @@
+//! Keeps a MongoDB erasure from destroying a document in which an array also holds other data
+//! subjects, such as the members of a household.
+//!
+//! The configuration check reads only a sample, so each erasure checks the documents that it matches.
+
+use mongodb::bson::{Document, doc};
+
+use super::client::MongoClient;
+use super::count::ReadOptions;
+use super::json::to_export_record;
+use super::queries::{SubjectQuery, batch_filter, project_field, restrict_to_unerased};
+use super::values::{matches_any, scalar_values};
+use crate::collateral_loss::CollateralLoss;
+use crate::shared_documents::{find_shared_array, relative_path, shared_array_finding};
+use domicile_api::rights_targets::CollectionErasure;
+use domicile_erasure::guards::ErasureGuards;
+use domicile_requests::model::Finding;
+use domicile_shared::target_error::TargetError;
+
+impl MongoClient {
+    /// Returns an error for each query whose erasure would affect other data subjects.
+    pub async fn guard_shared_arrays(
+        &self,
+        rule: &CollectionErasure,
+        queries: &[&SubjectQuery],
+        guards: ErasureGuards<'_>,
+        options: &ReadOptions,
+    ) -> Result<Vec<Option<TargetError>>, TargetError> {
+        let mut errors = vec![None; queries.len()];
+        for field in rule.fields.keys() {
+            let unerased = restrict_to_unerased(rule, batch_filter(queries));
+            let pipeline = vec![
+                doc! {"$match": {"$and": [unerased, has_several_elements(field)]}},
+                project_field(field),
+            ];
+            self.aggregate(rule, pipeline, options, |row| {
+                let finding = find_collateral_loss(rule, field, row.clone());
+                let Some(Err(refusal)) = finding.map(|f| guards.check_accepted(&f)) else {
+                    return;
+                };
+                let values = scalar_values(row);
+                for (error, query) in errors.iter_mut().zip(queries) {
+                    let is_own = |value: &&_| matches_any(value, query.values(field));
+                    if values.iter().any(is_own) && !values.iter().all(is_own) {
+                        *error = Some(refusal.clone());
+                    }
+                }
+            })
+            .await?;
+        }
+        Ok(errors)
+    }
+}
+
+/// Returns a filter for the documents with an array of several elements on the path of `field`.
+pub fn has_several_elements(field: &str) -> Document {
+    let ends = field.match_indices('.').map(|(end, _)| end);
+    let arrays = ends.chain([field.len()]).filter_map(|end| field.get(..end));
+    let has_second_element = arrays.map(|array| doc! {format!("{array}.1"): {"$exists": true}});
+    doc! {"$or": has_second_element.collect::<Vec<_>>()}
+}
+
+/// Reports a document that holds several data subjects in `field`, all of whom the rule would erase.
+pub fn find_collateral_loss(
+    rule: &CollectionErasure,
+    field: &str,
+    document: Document,
+) -> Option<Finding> {
+    let (document, _) = to_export_record(&rule.collection, 1, document);
+    let array = find_shared_array(&document, field)?;
+    let loss = collateral_loss(rule, field, &array)?;
+    Some(shared_array_finding(&rule.collection, &array, loss))
+}
+
+/// Returns what the other data subjects in `array` would lose to a rule that matches on `field`.
+fn collateral_loss(rule: &CollectionErasure, field: &str, array: &str) -> Option<CollateralLoss> {
+    if let Some(take_out) = &rule.take_out {
+        // `takeOut` affects others only if a removed element itself holds several data subjects.
+        let deeper = relative_path(array, take_out).is_some_and(|rest| !rest.is_empty());
+        return (relative_path(field, take_out).is_some() && deeper)
+            .then_some(CollateralLoss::Documents);
+    }
+    if rule.clear_fields.is_empty() {
+        return Some(CollateralLoss::Documents);
+    }
+    let mut cleared = rule.clear_fields.iter();
+    let is_cleared = |field: &String| {
+        relative_path(field, array)
+            .or(relative_path(array, field))
+            .is_some()
+    };
+    cleared.any(is_cleared).then_some(CollateralLoss::Array)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn collateral_loss_depends_on_rule_type() {
+        let mut rule = CollectionErasure {
+            collection: "chat".into(),
+            fields: [("members.id".into(), "id".into())].into(),
+            ..CollectionErasure::default()
+        };
+        let losses = |rule: &CollectionErasure| collateral_loss(rule, "members.id", "members");
+        assert_eq!(losses(&rule), Some(CollateralLoss::Documents));
+        for (field, expected) in [
+            ("members", Some(CollateralLoss::Array)),
+            ("members.name", Some(CollateralLoss::Array)),
+            ("title", None),
+        ] {
+            rule.clear_fields = vec![field.into()];
+            assert_eq!(losses(&rule), expected, "{field}");
+        }
+        rule.clear_fields.clear();
+        rule.take_out = Some("members".into());
+        assert_eq!(losses(&rule), None);
+        let deeper = collateral_loss(&rule, "members.id", "members.children");
+        assert_eq!(deeper, Some(CollateralLoss::Documents));
+    }
+}
