@@ -41,12 +41,14 @@ use self::connection::NatsConnection;
 use self::jetstream::EraseCounts;
 use self::stream::{ResidueState, StreamInfo};
 use self::subjects::{SubjectFilters, SubjectTemplates, matches};
+use crate::templates::erase_if_accepted;
 use domicile_erasure::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
     residue_or_default,
 };
 use domicile_erasure::credentials::CredentialsVersion;
 use domicile_erasure::export::ExportWriter;
+use domicile_erasure::guards::ErasureGuards;
 use domicile_requests::evidence::{Evidence, Fact, ReplicaCounts};
 use domicile_requests::model::Finding;
 use domicile_requests::workflow_file::{Target, TargetLogin};
@@ -395,6 +397,18 @@ impl Connector for NatsConnector {
         self.limits
             .with_timeout_message(self.erase_subjects(subjects), timeout_message)
             .boxed()
+    }
+
+    fn erase_guarded<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        guards: ErasureGuards<'a>,
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        erase_if_accepted(
+            self.subjects.find_overmatches(),
+            guards,
+            self.erase(subjects),
+        )
     }
 
     fn probe<'a>(

@@ -50,12 +50,13 @@ use self::keyspace::{KeyCounts, KeyOperation, SubjectKeys};
 use self::residue_state::{ErasureCheckpoint, MAX_RECHECK_DELAY};
 use self::server_info::ServerInfo;
 use self::shards::{Shard, confirm_shards};
-use crate::templates::{IdentifierGuard, Template, expand_templates};
+use crate::templates::{IdentifierGuard, Template, erase_if_accepted, expand_templates};
 use domicile_erasure::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
     merge_results,
 };
 use domicile_erasure::export::ExportWriter;
+use domicile_erasure::guards::ErasureGuards;
 use domicile_requests::evidence::{Evidence, Fact};
 use domicile_requests::model::Finding;
 use domicile_requests::workflow_file::{System, Target, TargetLogin};
@@ -302,6 +303,14 @@ impl Connector for RedisConnector {
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         self.erase_batch(subjects).boxed()
+    }
+
+    fn erase_guarded<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        guards: ErasureGuards<'a>,
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        erase_if_accepted(self.find_overmatches(), guards, self.erase(subjects))
     }
 
     fn probe<'a>(

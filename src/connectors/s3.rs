@@ -49,6 +49,7 @@ use self::listing::SubjectObjects;
 use self::probe::{ProbeStop, probe_objects};
 use self::probe_result::BucketState;
 use self::replication::ReplicationStatus;
+use crate::templates::erase_if_accepted;
 use domicile_api::object_storage::Provider;
 use domicile_buckets::{BucketError, BucketSettings, ObjectStoreClient, Setting};
 use domicile_erasure::connector::{
@@ -56,6 +57,7 @@ use domicile_erasure::connector::{
     merge_results,
 };
 use domicile_erasure::export::ExportWriter;
+use domicile_erasure::guards::ErasureGuards;
 use domicile_requests::evidence::{Counts, Evidence, Fact};
 use domicile_requests::model::{Finding, Identifiers};
 use domicile_requests::workflow_file::{ObjectStore, Target, TargetLogin};
@@ -300,6 +302,14 @@ impl Connector for S3Connector {
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         self.erase_batch(subjects).boxed()
+    }
+
+    fn erase_guarded<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        guards: ErasureGuards<'a>,
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        erase_if_accepted(self.find_overmatches(), guards, self.erase(subjects))
     }
 
     fn probe<'a>(

@@ -10,7 +10,7 @@
 //! - `Template` is a parsed template, and `KeyPattern` is its expansion for one data subject.
 //! - `IdentifierGuard` rejects the identifiers that could match another data subject's keys.
 //! - `PatternIndex` finds the data subjects that own a key.
-//! - The child module `overmatch` warns about templates that are too broad even with a valid
+//! - The child module `overmatch` reports templates that are too broad even with a valid
 //!   identifier.
 
 mod overmatch;
@@ -26,7 +26,7 @@ use domicile_requests::identifier_variants;
 use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
-pub use self::overmatch::prefix_overlap_warning;
+pub use self::overmatch::{KeyKind, erase_if_accepted, find_longer_identifier};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Segment {
@@ -244,8 +244,8 @@ pub fn identifier_combinations<'n>(
     Ok(combinations)
 }
 
-/// Returns the spellings that an identifier can have in a key: its text forms and, for a UUID, the
-/// forms with and without hyphens.
+/// Returns the spellings that an identifier can have in a key: its text forms, which include the
+/// canonical form of an email address, and, for a UUID, the forms with and without hyphens.
 pub fn spellings(value: &str) -> Vec<String> {
     let mut variants = identifier_variants::text_variants(value);
     if let Ok(uuid) = Uuid::try_parse(identifier_variants::trim(value)) {

@@ -375,7 +375,7 @@ pub struct Finding {
     pub detail: String,
     /// Whether the ledger starts no erasure at the target until the omission is resolved or
     /// accepted. Set if an erasure would remove the only link from the data subject to the omitted
-    /// rows, so that a later rule could not find them.
+    /// rows, so that a later rule could not find them, or if it could erase other people's data.
     #[serde(
         default,
         rename = "blocksErasure",

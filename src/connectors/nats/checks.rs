@@ -31,8 +31,7 @@ impl NatsConnector {
                     .await?,
             );
         }
-        let warnings = self.subjects.overmatch_warnings().into_iter();
-        findings.extend(warnings.map(|message| Finding::new(Severity::Advice, message)));
+        findings.extend(self.subjects.find_overmatches());
         match connection.list_streams().await {
             Ok(streams) => findings.extend(check_related_streams(
                 &stream,

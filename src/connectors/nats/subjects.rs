@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 
 use anyhow::ensure;
 
-use crate::templates::{IdentifierGuard, Template, expand_templates};
+use crate::templates::{IdentifierGuard, KeyKind, Template, expand_templates};
 use domicile_requests::identifier_variants::trim;
-use domicile_requests::model::Identifiers;
+use domicile_requests::model::{Finding, Identifiers};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// One data subject's NATS subject filters, each with the index of its rule. Filters may contain
@@ -104,7 +104,11 @@ impl SubjectTemplates {
         let rules = texts.iter().map(|text| SubjectRule::parse(text));
         let rules = rules.collect::<anyhow::Result<Vec<_>>>()?;
         let parse = |normalize: fn(&str) -> String| {
-            let templates = texts.iter().map(|text| Template::parse(&normalize(text)));
+            let templates = texts.iter().map(|text| {
+                let mut template = Template::parse(&normalize(text))?;
+                template.text.clone_from(text);
+                Ok(template)
+            });
             templates.collect::<anyhow::Result<Vec<_>>>()
         };
         Ok(Self {
@@ -163,12 +167,10 @@ impl SubjectTemplates {
         Ok(filters)
     }
 
-    /// Returns warnings about templates that may also match other data subjects' messages.
-    pub fn overmatch_warnings(&self) -> Vec<String> {
+    /// Reports the templates that can also match other data subjects' messages.
+    pub fn find_overmatches(&self) -> impl Iterator<Item = Finding> {
         let templates = self.templates.iter();
-        templates
-            .flat_map(|t| t.overmatch_warnings("subject", true))
-            .collect()
+        templates.filter_map(|template| template.find_overmatch(KeyKind::NatsSubject))
     }
 
     /// Returns the first template that cannot match any message of a stream with these subjects.

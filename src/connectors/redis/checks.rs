@@ -12,6 +12,7 @@ use super::error::classify_error;
 use super::residue_state::MAX_RECHECK_DELAY;
 use super::server_info::ServerInfo;
 use super::shards::Shard;
+use crate::templates::KeyKind;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
 use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
@@ -48,12 +49,13 @@ impl RedisConnector {
                 }
             }
         }
-        let warnings = self
-            .templates
-            .iter()
-            .flat_map(|t| t.overmatch_warnings("key", false));
-        findings.extend(warnings.map(|message| Finding::new(Severity::Advice, message)));
+        findings.extend(self.find_overmatches());
         Ok(findings)
+    }
+
+    pub(super) fn find_overmatches(&self) -> impl Iterator<Item = Finding> {
+        let templates = self.templates.iter();
+        templates.filter_map(|template| template.find_overmatch(KeyKind::RedisKey))
     }
 
     /// Tries each command that an erasure needs, on keys with a random identifier.

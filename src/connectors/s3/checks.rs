@@ -18,6 +18,11 @@ use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
 impl S3Connector {
+    pub(super) fn find_overmatches(&self) -> impl Iterator<Item = Finding> {
+        let templates = self.templates.iter();
+        templates.filter_map(ObjectKeyTemplate::find_overmatch)
+    }
+
     /// Checks the permissions and, if they are sufficient, the bucket's settings.
     pub(super) async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
         let store = self.open_store(&self.probe_client).await?;
@@ -80,12 +85,7 @@ impl S3Connector {
         store: &ObjectStoreClient,
         settings: &BucketSettings,
     ) -> Vec<Finding> {
-        let warnings = self
-            .templates
-            .iter()
-            .filter_map(ObjectKeyTemplate::overmatch_warning);
-        let warnings = warnings.map(|message| Finding::new(Severity::Advice, message));
-        let mut findings: Vec<Finding> = warnings.collect();
+        let mut findings: Vec<Finding> = self.find_overmatches().collect();
         if let Some(bucket_region) = &settings.region
             && store.is_s3()
             && *bucket_region != self.config.signing_region

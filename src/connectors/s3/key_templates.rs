@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
-use crate::templates::{identifier_combinations, prefix_overlap_warning};
+use crate::templates::{find_longer_identifier, identifier_combinations};
 use domicile_buckets::ObjectPath;
-use domicile_requests::model::Identifiers;
+use domicile_requests::model::{Finding, Identifiers};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// A template for a key prefix or a complete object key.
@@ -78,11 +78,12 @@ impl ObjectKeyTemplate {
         std::iter::once(self.head.as_str()).chain(parts).collect()
     }
 
-    /// Returns a warning if this prefix may also match other data subjects' objects.
+    /// Reports a prefix that can also match other data subjects' objects.
     #[must_use]
-    pub fn overmatch_warning(&self) -> Option<String> {
+    pub fn find_overmatch(&self) -> Option<Finding> {
         let (identifier, after) = self.parts.last().filter(|_| self.is_prefix)?;
-        prefix_overlap_warning("prefix", &self.text, identifier, after)
+        let longer = format!("ada{after}lovelace");
+        find_longer_identifier("prefix", &self.text, identifier, (after, &longer))
     }
 
     /// Returns the key or prefix in which every placeholder is `identifier`.
@@ -251,20 +252,21 @@ mod tests {
     }
 
     #[test]
-    fn warns_about_prefix_that_matches_other_subjects() {
-        let warning = |text: &str, is_prefix| {
+    fn prefix_that_matches_other_subjects_blocks_erasures() {
+        let finding = |text: &str, is_prefix| {
             ObjectKeyTemplate::parse(text, is_prefix)
                 .unwrap()
-                .overmatch_warning()
+                .find_overmatch()
         };
+        let detail = finding("avatars/{userName}.", true).unwrap().detail;
+        assert!(detail.contains("also matches the data of 'ada.lovelace'"));
         assert!(
-            warning("avatars/{userName}.", true)
+            finding("thumbs/{customerId}_", true)
                 .unwrap()
-                .contains("also matches the data of 'ada.lovelace'")
+                .blocks_erasure
         );
-        assert!(warning("avatars/{userName}.png", false).is_none());
-        assert!(warning("uploads/{userName}/", true).is_none());
-        assert!(warning("thumbs/{customerId}_", true).is_none());
+        assert!(finding("avatars/{userName}.png", false).is_none());
+        assert!(finding("uploads/{userName}/", true).is_none());
     }
 
     #[test]

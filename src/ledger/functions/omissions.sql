@@ -52,7 +52,8 @@ BEGIN
 END
 $$;
 
--- Returns whether erasures at a target must wait, because they would remove the only link to rows that the rules omit.
+-- Returns whether erasures at a target must wait, because they would remove the only link to rows that the rules omit,
+-- or other people's data.
 -- If so, records that as the failure of its erasure queues. The wait lasts until two minutes after the rules change,
 -- since a worker may use the former rules for that long, unless the caller's rules `digest` is the new one.
 CREATE OR REPLACE FUNCTION ledger.block_erasures(target_name text, digest text) RETURNS boolean
@@ -60,7 +61,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE explanation text;
 BEGIN
     SELECT 'erasures are on hold until the rules cover ' || o.name || ' or the omission is accepted, because an erasure would remove '
-           || 'the only link to those rows; see the workflow''s RulesComplete condition'
+           || 'the only link to omitted rows, or other people''s data; see the workflow''s RulesComplete condition'
     INTO explanation FROM ledger.omission o
     WHERE o.target = target_name AND o.accepted IS NULL AND EXISTS (
         SELECT FROM ledger.finding f CROSS JOIN LATERAL jsonb_array_elements(f.findings) AS j (item)

@@ -5,12 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use domicile::connectors::{Connector, ConnectorLimits, FailureReason, Presence, build_connector};
+use domicile::erasure::guards::ErasureGuards;
 use domicile::requests::model::Severity;
 
 use super::redis::{KEY_TEMPLATES, RedisFixture, RedisServer, all_keys, target, write_url};
 use super::suite::{
-    TEST_LIMITS, TargetFixture, UNRESPONSIVE_SERVER_LIMITS, assert_absent, erase, erase_ok,
-    identifiers, probe, test_subject,
+    TEST_LIMITS, TargetFixture, UNRESPONSIVE_SERVER_LIMITS, as_subjects, assert_absent, erase,
+    erase_ok, identifiers, probe, test_subject,
 };
 use crate::servers::temp_dir;
 
@@ -266,24 +267,40 @@ async fn matches_keys_with_hash_tags() {
     assert_eq!(remaining, others);
 }
 
-/// The configuration check warns about the template before any subject is erased.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn check_warns_about_template_that_matches_other_entities() {
+async fn template_that_matches_other_data_blocks_erasures() {
     let server = RedisServer::start(&[]).await;
     let dir = temp_dir();
     write_url(dir.path(), "cache", &server.url());
-    let target = target("cache", &["*:{customerId}", "profile:{customerId}"]);
+    let templates = [
+        "*:{customerId}",
+        "avatar:{customerId}.*",
+        "profile:{customerId}",
+    ];
+    let target = target("cache", &templates);
     let connector = build_connector(&target, Path::new("/"), dir.path(), "x", TEST_LIMITS).unwrap();
     let findings = connector.check().await.unwrap();
-    let [finding] = findings.as_slice() else {
-        panic!("{findings:?}")
-    };
-    assert_eq!(finding.severity, Severity::Advice);
-    assert!(finding.detail.contains("key *:{customerId}"), "{finding:?}");
-    assert!(
-        finding.detail.contains("an order or a product"),
-        "{finding:?}"
-    );
+    let names: Vec<&str> = findings.iter().map(|finding| finding.name()).collect();
+    assert_eq!(names, templates[..2]);
+    for (finding, cause) in findings
+        .iter()
+        .zip(["an order or a product", "ada.lovelace"])
+    {
+        assert!(finding.severity == Severity::Omission && finding.blocks_erasure);
+        assert!(finding.detail.contains(cause), "{finding:?}");
+    }
+
+    // The connector refuses too, whatever findings the ledger has.
+    let ada = [identifiers(&[("customerId", "ada")])];
+    let subjects = as_subjects(&ada);
+    for accepted in 0..=2 {
+        let guards = ErasureGuards {
+            accepted_omissions: &templates[..accepted],
+            ..ErasureGuards::default()
+        };
+        let result = connector.erase_guarded(&subjects, guards).await;
+        assert_eq!(result.is_ok(), accepted == 2, "{result:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
