@@ -59,7 +59,7 @@ use self::validation::validate_rules;
 use domicile_api::rights_targets::{CollectionErasure, IdentifierRequirements};
 use domicile_erasure::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
-    residue_or_default,
+    residue_or_unbounded,
 };
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::guards::ErasureGuards;
@@ -407,10 +407,7 @@ impl MongoDbConnector {
         };
         evidence.record(Fact::ReadFrom(read_from.into()));
         evidence.record(Fact::ReadAt(now));
-        let mut days = residue_or_default(self.residue, &mut evidence).days;
-        if self.residue.is_none() {
-            days = days.max(topology.default_residue_days());
-        }
+        let mut days = residue_or_unbounded(self.residue, &mut evidence).days;
         let lagging = topology
             .secondaries
             .len()

@@ -44,7 +44,7 @@ use self::subjects::{SubjectFilters, SubjectTemplates, matches};
 use crate::templates::erase_if_accepted;
 use domicile_erasure::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
-    residue_or_default,
+    residue_or_unbounded,
 };
 use domicile_erasure::credentials::CredentialsVersion;
 use domicile_erasure::export::ExportWriter;
@@ -341,7 +341,7 @@ impl NatsConnector {
             }
             ResidueState::Nothing => None,
             ResidueState::Unserved => {
-                Some(residue_or_default(self.residue, &mut evidence).expires_at(now))
+                Some(residue_or_unbounded(self.residue, &mut evidence).expires_at(now))
             }
         };
         Ok(Presence::Absent {

@@ -51,7 +51,7 @@ use self::validation::validate_rules;
 use domicile_api::rights_targets::{IdentifierRequirements, IndexErasure};
 use domicile_erasure::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
-    merge_results, residue_or_default,
+    merge_results, residue_or_unbounded,
 };
 use domicile_erasure::credentials::CredentialsVersion;
 use domicile_erasure::export::ExportWriter;
@@ -298,7 +298,7 @@ impl OpenSearchConnector {
             "every shard"
         };
         let mut evidence = Evidence::from([Fact::ReadFrom(shards.into()), Fact::ReadAt(now)]);
-        let Residue { days } = residue_or_default(self.residue, &mut evidence);
+        let Residue { days } = residue_or_unbounded(self.residue, &mut evidence);
         let retention_days = all_indices
             .iter()
             .map(|indices| indices.retention_lease_days)

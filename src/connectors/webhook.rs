@@ -38,7 +38,7 @@ use self::responses::{EraseEntry, EraseState, ProbeEntry, ProbeState, ResponseEn
 use domicile_api::rights_targets::OptOutPurpose;
 use domicile_erasure::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
-    residue_or_default,
+    residue_or_unbounded,
 };
 use domicile_erasure::export::ExportWriter;
 use domicile_requests::evidence::{Evidence, Fact, FactKind};
@@ -226,7 +226,7 @@ impl WebhookConnector {
         let configured = self.residue.map(|residue| residue.expires_at(now));
         let residue_until = match until {
             Some(until) => configured.max(Some(until)).filter(|until| *until > now),
-            None => Some(residue_or_default(self.residue, &mut evidence).expires_at(now)),
+            None => Some(residue_or_unbounded(self.residue, &mut evidence).expires_at(now)),
         };
         Presence::Absent {
             evidence,

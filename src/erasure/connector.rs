@@ -338,20 +338,16 @@ pub fn declared_residue(target: &Target) -> Option<Residue> {
     Some(Residue { days })
 }
 
-/// The residue period, in days, for a target that does not set `residueDays`. It covers data that
-/// no query returns, for example in an append-only log that awaits its rewrite, in the blocks of a
-/// stream, or in a replica's files.
-pub const DEFAULT_RESIDUE_DAYS: u32 = 30;
+/// The ledger stores a time with every erasure that leaves copies. Where none is known, it gets this
+/// period, which no outcome or letter shows.
+const PLACEHOLDER_RESIDUE: Residue = Residue { days: 30 };
 
-/// Returns the declared residue period, or else the default. Records in `evidence` when the default
-/// is used.
-pub fn residue_or_default(residue: Option<Residue>, evidence: &mut Evidence) -> Residue {
+/// Returns the declared residue period of copies that the connector cannot inspect, such as an
+/// append-only log or a replica's files. Without one, records in `evidence` that they have no time limit.
+pub fn residue_or_unbounded(residue: Option<Residue>, evidence: &mut Evidence) -> Residue {
     residue.unwrap_or_else(|| {
-        let message =
-            "the default residue period is assumed, because the target does not set residueDays";
+        let message = "no time limit is known, because the target does not set residueDays";
         evidence.record(Fact::DefaultResidue(message.into()));
-        Residue {
-            days: DEFAULT_RESIDUE_DAYS,
-        }
+        PLACEHOLDER_RESIDUE
     })
 }

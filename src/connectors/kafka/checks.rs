@@ -8,7 +8,7 @@ use super::client::{KafkaClient, TopicMetadata};
 use super::reader::idle_partitions;
 use super::topic_rule::TopicRule;
 use super::{KafkaConnector, release_client, validate_cleanup_policy};
-use domicile_erasure::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
+use domicile_erasure::connector::rule_error_to_finding;
 use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
@@ -84,8 +84,7 @@ fn topic_findings(rule: &TopicRule, topics: &[TopicMetadata]) -> Vec<Finding> {
         } else if !rule.is_retention_only() && topic.config.compaction_bound().is_none() {
             let message = format!(
                 "Kafka topic {name} has no upper bound on the time until compaction removes erased records. Set max.compaction.lag.ms. \
-                 Without that setting, Domicile assumes that erased records remain for the target's residueDays ({DEFAULT_RESIDUE_DAYS} days by \
-                 default)"
+                 Without that setting or residueDays, letters give no date"
             );
             findings.push(Finding::new(Severity::Advice, message));
         }

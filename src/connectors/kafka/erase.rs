@@ -18,7 +18,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::client::{KafkaClient, TopicMetadata};
 use super::reader::{KeyStates, scan_keys};
 use super::{KafkaConnector, SubjectKeys, keys_for_rule, release_client};
-use domicile_erasure::connector::{Presence, Subject, SubjectResults, residue_or_default};
+use domicile_erasure::connector::{Presence, Subject, SubjectResults, residue_or_unbounded};
 use domicile_requests::evidence::{Counts, Evidence, Fact};
 use domicile_shared::target_error::TargetError;
 
@@ -191,7 +191,7 @@ impl KafkaConnector {
             residue_until = residue_until.max(match removal_bound {
                 Some(duration) => from_now(duration),
                 None => {
-                    let assumed = residue_or_default(self.residue, &mut evidence).expires_at(now);
+                    let assumed = residue_or_unbounded(self.residue, &mut evidence).expires_at(now);
                     assumed.max(from_now(config.min_compaction_time()))
                 }
             });
@@ -204,8 +204,8 @@ impl KafkaConnector {
         if out_of_sync > 0 {
             // Out-of-sync replicas clean their logs only after they have caught up.
             evidence.record(Fact::LaggingReplicas(out_of_sync));
-            residue_until =
-                residue_until.max(residue_or_default(self.residue, &mut evidence).expires_at(now));
+            residue_until = residue_until
+                .max(residue_or_unbounded(self.residue, &mut evidence).expires_at(now));
         }
         Presence::Absent {
             evidence,

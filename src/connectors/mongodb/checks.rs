@@ -45,14 +45,9 @@ impl MongoDbConnector {
         }
         let configured_days = self.residue.map(|residue| residue.days);
         if configured_days.is_none() {
-            let days = topology.default_residue_days();
-            findings.push(Finding::new(
-                Severity::Advice,
-                format!(
-                    "erased data remains in the MongoDB oplog, in free space of the data files and in backups. Set residueDays to the \
-                     longest time that any of these keeps the data. Without residueDays, Domicile assumes {days} days"
-                ),
-            ));
+            let message = "erased data remains in the MongoDB oplog, in free space of the data files and in backups. Set residueDays to the \
+                longest time that any of these keeps the data. Without residueDays, letters give no date";
+            findings.push(Finding::new(Severity::Advice, message));
             if topology.sharded {
                 let message = "the oplogs of a sharded MongoDB cluster cannot be read through mongos, so Domicile cannot tell how long \
                     they retain erased data. Run rs.printReplicationInfo() on each shard, and set residueDays to at least the longest \
@@ -66,8 +61,8 @@ impl MongoDbConnector {
                 data from archiving";
             findings.push(Finding::new(Severity::Advice, message));
         }
-        let days = configured_days.unwrap_or(topology.default_residue_days());
         if !topology.sharded
+            && let Some(days) = configured_days
             && let Some(oplog_days) = client.oplog_window_days(limits).await?
             && oplog_days > days
         {

@@ -17,7 +17,7 @@ use super::error::{Action, map_driver_error};
 use super::login::MongoLogin;
 use crate::login::{ClientCertificate, credentials_error};
 use domicile_api::rights_targets::{TargetLogin, files};
-use domicile_erasure::connector::{ConnectorLimits, DEFAULT_RESIDUE_DAYS};
+use domicile_erasure::connector::ConnectorLimits;
 use domicile_erasure::credentials::{CredentialsVersion, read_secret, read_target_ca};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -47,22 +47,6 @@ pub struct Topology {
     /// Whether the deployment runs on MongoDB Atlas, which may move old documents to an Online
     /// Archive that cannot be erased from.
     pub atlas: bool,
-}
-
-/// The default retention of Atlas's monthly snapshots.
-const ATLAS_SNAPSHOT_RETENTION_DAYS: u32 = 366;
-
-impl Topology {
-    /// Returns the number of days for which erased data is assumed to remain in files and backups
-    /// if the target does not set `residueDays`.
-    #[must_use]
-    pub fn default_residue_days(&self) -> u32 {
-        if self.atlas {
-            ATLAS_SNAPSHOT_RETENTION_DAYS
-        } else {
-            DEFAULT_RESIDUE_DAYS
-        }
-    }
 }
 
 /// Awaits a driver operation with a timeout, and converts its error.

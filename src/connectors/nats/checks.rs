@@ -8,7 +8,6 @@
 use super::NatsConnector;
 use super::connection::NatsConnection;
 use super::stream::StreamInfo;
-use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
 use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -48,8 +47,8 @@ impl NatsConnector {
                 Severity::Advice,
                 format!(
                     "stream {} sets deny_delete, as every key-value bucket does, so erased messages remain on disk until JetStream \
-                     removes their file block. Set residueDays to the number of days that this takes. Without residueDays, Domicile \
-                     assumes {DEFAULT_RESIDUE_DAYS} days",
+                     removes their file block. Set residueDays to the number of days that this takes. Without residueDays, letters \
+                     give no date",
                     self.stream
                 ),
             ));

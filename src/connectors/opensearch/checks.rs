@@ -15,7 +15,7 @@ use super::array_elements::removal_script;
 use super::client::OpenSearchClient;
 use super::indices::ResolvedIndices;
 use domicile_api::rights_targets::IndexErasure;
-use domicile_erasure::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
+use domicile_erasure::connector::rule_error_to_finding;
 use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
@@ -36,11 +36,9 @@ impl OpenSearchConnector {
         if self.residue.is_none() {
             findings.push(Finding::new(
                 Severity::Advice,
-                format!(
-                    "deleted documents remain in snapshots, and in an index's segment files until those are merged. Set residueDays to \
-                     the number of days that the documents remain. Without residueDays, Domicile assumes {DEFAULT_RESIDUE_DAYS} days. To remove \
-                     the documents from the segments sooner, run POST INDEX/_forcemerge?only_expunge_deletes=true"
-                ),
+                "deleted documents remain in snapshots, and in an index's segment files until those are merged. Set residueDays to \
+                     the number of days that the documents remain. Without residueDays, letters give no date. To remove \
+                     the documents from the segments sooner, run POST INDEX/_forcemerge?only_expunge_deletes=true",
             ));
         }
         findings.dedup();

@@ -13,7 +13,6 @@ use super::residue_state::MAX_RECHECK_DELAY;
 use super::server_info::ServerInfo;
 use super::shards::Shard;
 use crate::templates::KeyKind;
-use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
 use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
@@ -193,31 +192,25 @@ fn check_persistence(server: &ServerInfo, has_residue_days: bool) -> Vec<Finding
     if server.is_managed && !has_residue_days {
         findings.push(Finding::new(
             Severity::Advice,
-            format!(
-                "this managed Redis service keeps its own replicas, persistence files and backups, which can retain erased keys. \
-                 Set residueDays to the number of days that the service keeps erased keys. Without residueDays, Domicile assumes \
-                 {DEFAULT_RESIDUE_DAYS} days"
-            ),
+            "this managed Redis service keeps its own replicas, persistence files and backups, which can retain erased keys. \
+             Set residueDays to the number of days that the service keeps erased keys. Without residueDays, letters \
+             give no date",
         ));
         return findings;
     }
     if !has_residue_days && aof.exists {
         findings.push(Finding::new(
             Severity::Advice,
-            format!(
-                "the Redis append-only file retains erased keys until it is rewritten, which by default happens only when the file has \
-                 grown. Run BGREWRITEAOF on a schedule and set residueDays to that interval. Without residueDays, Domicile assumes \
-                 {DEFAULT_RESIDUE_DAYS} days"
-            ),
+            "the Redis append-only file retains erased keys until it is rewritten, which by default happens only when the file has \
+             grown. Run BGREWRITEAOF on a schedule and set residueDays to that interval. Without residueDays, letters \
+             give no date",
         ));
     }
     if !has_residue_days && (server.replica_disconnected || !server.replica_offsets.is_empty()) {
         findings.push(Finding::new(
             Severity::Advice,
-            format!(
-                "Redis replicas may keep erased keys in their own persistence files. Set residueDays to the number of days that those \
-                 files are retained. Without residueDays, Domicile assumes {DEFAULT_RESIDUE_DAYS} days"
-            ),
+            "Redis replicas may keep erased keys in their own persistence files. Set residueDays to the number of days that those \
+             files are retained. Without residueDays, letters give no date",
         ));
     }
     findings

@@ -7,7 +7,7 @@ use super::residue_state::{
     ErasureCheckpoint, ResidueState, assess_residue, describe_disk_state, lagging_replica_count,
 };
 use super::server_info::ServerInfo;
-use domicile_erasure::connector::{Presence, Residue, residue_or_default};
+use domicile_erasure::connector::{Presence, Residue, residue_or_unbounded};
 use domicile_requests::evidence::{Evidence, Fact, FactKind, ReplicaCounts};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -97,7 +97,7 @@ pub fn assess_erasure(
         },
         None => Presence::Absent {
             residue_until: in_files
-                .then(|| residue_or_default(residue, &mut details).expires_at(read_at)),
+                .then(|| residue_or_unbounded(residue, &mut details).expires_at(read_at)),
             evidence: details,
         },
     })

@@ -13,7 +13,7 @@ use super::probe_result::MAX_LOCK_WAIT_DAYS;
 use domicile_buckets::{
     BucketError, BucketSettings, ObjectPath, ObjectStoreClient, ProviderTerms, Setting,
 };
-use domicile_erasure::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
+use domicile_erasure::connector::rule_error_to_finding;
 use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
@@ -146,10 +146,8 @@ None => "if a Storage Transfer Service job copies it, add a target for the desti
         if !store.is_aws() && self.residue.is_none() {
             findings.push(Finding::new(
                 Severity::Advice,
-                format!(
-                    "the object store does not report how long deleted objects remain on its disks and in snapshots. Set residueDays to \
-                     that number of days. Without residueDays, Domicile assumes {DEFAULT_RESIDUE_DAYS} days"
-                ),
+                "the object store does not report how long deleted objects remain on its disks and in snapshots. Set residueDays to \
+                     that number of days. Without residueDays, letters give no date",
             ));
         }
         findings

@@ -14,7 +14,7 @@ use super::bucket_config::BucketReplication;
 use super::probe::RetainedVersions;
 use super::replication::ReplicationStatus;
 use domicile_buckets::ProviderTerms;
-use domicile_erasure::connector::{Presence, Residue, residue_or_default};
+use domicile_erasure::connector::{Presence, Residue, residue_or_unbounded};
 use domicile_requests::evidence::{Evidence, Fact};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -70,7 +70,7 @@ impl BucketState {
             || self.replication != BucketReplication::NotConfigured
             || status != ReplicationStatus::NotReplicated;
         let residue = (may_have_copies || self.residue.is_some())
-            .then(|| residue_or_default(self.residue, &mut evidence).expires_at(self.read_at));
+            .then(|| residue_or_unbounded(self.residue, &mut evidence).expires_at(self.read_at));
         let days_after = |days: u32, from: Timestamp| Residue { days }.expires_at(from);
         let soft_deleted_until = self
             .soft_delete_days

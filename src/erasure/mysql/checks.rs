@@ -14,7 +14,7 @@ use super::connection::MySqlConnection;
 use super::rules::{ResolvedRule, qualified_name};
 use super::{MySqlConnector, quote_identifier};
 use crate::cascading_deletes::multi_party_warnings;
-use crate::connector::{DEFAULT_RESIDUE_DAYS, rule_error_to_finding};
+use crate::connector::rule_error_to_finding;
 use crate::polymorphic_columns::{discriminator_column, missing_filter_finding};
 use domicile_api::rights_targets::TableErasure;
 use domicile_requests::model::{Finding, Severity};
@@ -64,10 +64,8 @@ impl MySqlConnector {
         if self.residue.is_none() {
             findings.push(Finding::new(
                 Severity::Advice,
-                format!(
-                    "deleted rows remain in the server's files and backups for some time. Set residueDays to the number of days that \
-                     they remain. Without residueDays, Domicile assumes {DEFAULT_RESIDUE_DAYS} days"
-                ),
+                "deleted rows remain in the server's files and backups for some time. Set residueDays to the number of days that \
+                     they remain. Without residueDays, letters give no date",
             ));
         }
         findings.dedup();

@@ -13,7 +13,7 @@ use super::row_query::{SearchCriteria, rule_queries};
 use super::shared_rows::Locking;
 use super::{MAX_BATCH_SIZE, MySqlConnector};
 use crate::bisection::{BatchItem, ConnectorError, finalize_results};
-use crate::connector::{Presence, Residue, Subject, SubjectResults, residue_or_default};
+use crate::connector::{Presence, Residue, Subject, SubjectResults, residue_or_unbounded};
 use domicile_requests::evidence::{Evidence, Fact};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -137,7 +137,7 @@ impl MySqlConnector {
                 retry_after: MAX_FLUSH_DELAY.unsigned_abs(),
             });
         }
-        let days = residue_or_default(self.residue, &mut evidence).days;
+        let days = residue_or_unbounded(self.residue, &mut evidence).days;
         evidence.extend(binlog.description().map(Fact::BinaryLogs));
         let days = match binlog.residue_days() {
             Some(binlog_days) => days.max(binlog_days),

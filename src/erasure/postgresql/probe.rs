@@ -24,7 +24,7 @@ use super::{
     BatchItem, ConnectionSource, PostgreSqlConnector, erasure_journal, finalize_results,
     server_timeout_ms, statements, with_timeout,
 };
-use crate::connector::{Presence, Residue, Subject, SubjectResults};
+use crate::connector::{Presence, Residue, Subject, SubjectResults, residue_or_unbounded};
 use domicile_requests::evidence::{Evidence, Fact, StandbyCounts};
 use domicile_shared::backoff::Backoff;
 use domicile_shared::lsn::parse_lsn;
@@ -37,9 +37,6 @@ const STORE_RESIDUE_DAYS: u32 = 1;
 /// retained volumes. Such a standby serves no queries before it has replayed the erasure, but its
 /// files still contain the data. Within this period, it must be brought back or its volume deleted.
 const OFFLINE_STANDBY_RESIDUE_DAYS: u32 = 30;
-/// The residue period, in days, for an external PostgreSQL server whose target does not set
-/// `residueDays`. Its vacuum schedule and its WAL and backup retention are unknown.
-const EXTERNAL_RESIDUE_DAYS: u32 = 30;
 /// The delay between polls of the standbys' replay progress.
 const REPLAY_POLL_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(2), Duration::from_millis(50));
@@ -336,18 +333,14 @@ impl PostgreSqlConnector {
                 "the erasure did not wait for standbys, because synchronous_standby_names is empty on the server"
             };
             evidence.record(Fact::StandbysNote(message.into()));
-            if declared_days.is_none() {
-                let message = "the default residue period is assumed, because the target does not set residueDays";
-                evidence.record(Fact::DefaultResidue(message.into()));
-                if probe.is_in_store {
-                    // A store cleans only the tables of `storeRef` targets, and nobody has declared to clean these.
-                    evidence.record_names(
-                        Fact::FreeSpaceResidue,
-                        BTreeSet::from_iter(self.rules.iter().map(|rule| &rule.table)),
-                    );
-                }
+            if declared_days.is_none() && probe.is_in_store {
+                // A store cleans only the tables of `storeRef` targets, and nobody has declared to clean these.
+                evidence.record_names(
+                    Fact::FreeSpaceResidue,
+                    BTreeSet::from_iter(self.rules.iter().map(|rule| &rule.table)),
+                );
             }
-            declared_days.unwrap_or(EXTERNAL_RESIDUE_DAYS)
+            residue_or_unbounded(self.residue, &mut evidence).days
         };
         if probe.logs_statements {
             evidence.record(Fact::StatementLogs(

@@ -163,15 +163,12 @@ impl StepOutcome {
                 StatementLogs(_) => self.leave_unbounded("database logs"),
                 FreeSpaceResidue(_) => self.leave_unbounded("free space of tables"),
                 StaleViews(_) | StaleViewsUnknown(_) => self.leave_unbounded("materialized views"),
-                // Only `residueDays` states that something removes the replicas.
-                ReplicaBuckets(_) | Replicated(true) if has_assumed_residue(step) => {
-                    self.leave_unbounded("replica buckets");
-                }
+                DefaultResidue(_) => self.leave_unbounded("files or backups without residueDays"),
                 BinaryLogs(_) => {
-                    let period = self.residue.until().zip(evidence.read_at());
-                    if period.is_some_and(|(until, read_at)| {
-                        until.duration_since(read_at) > MAX_BINARY_LOG_RETENTION
-                    }) {
+                    if let Some(FinalOutcome::Bounded { until }) = &step.outcome
+                        && let Some(read_at) = evidence.read_at()
+                        && until.duration_since(read_at) > MAX_BINARY_LOG_RETENTION
+                    {
                         self.leave_unbounded("binary logs");
                     }
                 }
@@ -191,7 +188,6 @@ impl StepOutcome {
                 | LockedUntil(_)
                 | SoftDeletedUntil(_)
                 | PurgeResidue(_)
-                | DefaultResidue(_)
                 | BackupResidueDays(_)
                 | RewriteDays(_)
                 | Assumption(_)
@@ -314,11 +310,6 @@ fn keeps_rows(evidence: &Evidence) -> bool {
             .iter()
             .chain([evidence])
             .any(|part| part.has(FactKind::SharedRowsKept))
-}
-
-fn has_assumed_residue(step: &StepView) -> bool {
-    let probe = step.evidence.as_ref().and_then(Evidence::probe);
-    probe.is_some_and(|probe| probe.has(FactKind::DefaultResidue))
 }
 
 fn has_erasure(evidence: &Evidence) -> bool {

@@ -355,7 +355,7 @@ async fn residue_period_includes_binary_log_retention() {
         let remaining = residue_until.unwrap().duration_since(Timestamp::now());
         (remaining.as_hours() + 1) / 24
     };
-    // The rotation interval is unknown, so the connector assumes 30 days.
+    // The rotation interval is unknown, so the connector records its placeholder of 30 days.
     assert_eq!(days(residue_until), 99 + 2 * 30);
     fixture
         .server

@@ -685,7 +685,7 @@ async fn connects_to_external_database_by_url() {
         assert_eq!(days, 30);
         let evidence_text = |name: &str| proof[name].as_str().unwrap_or_default().to_owned();
         assert!(evidence_text("standbys").contains("synchronous_standby_names is empty"));
-        assert!(evidence_text("residue").contains("assumed"));
+        assert!(evidence_text("residue").contains("no time limit"));
     }
     // Use a host name that is not in the server's certificate.
     let host = &fixture.server.address;

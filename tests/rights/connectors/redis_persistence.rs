@@ -221,7 +221,7 @@ async fn append_only_file_holds_subject_until_rewritten() {
         probe_evidence["residue"]
             .as_str()
             .unwrap()
-            .contains("assumed")
+            .contains("no time limit")
     );
     // The erasure is durable at once if the worker may read that `appendfsync` is `always`.
     let permissions = [

@@ -77,7 +77,7 @@ fn erasure_details() -> Vec<Piece> {
         (probed("mayStayInFreeSpaceOf", json!(["customer"])), &[Unbounded]),
         (probed("staysInBackups", json!("backups are suspended")), &[Unbounded]),
         (probed("staysInVolumes", json!(["shop-3"])), &[Unbounded]),
-        (json!({"evidence": {"probed": {"copiedTo": ["mirror"], "residue": "assumed"}}}), &[Unbounded]),
+        (probed("residue", json!("no time limit is known")), &[Unbounded]),
         (probed("notSearchedBy", json!({"orders": ["phone"]})), &[Gap]),
         (probed("leftToRetention", json!(["clicks"])), &[Gap]),
         (probed("ofANewerRelease", json!(1)), &[]),
