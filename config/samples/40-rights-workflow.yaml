@@ -46,12 +46,10 @@ spec:
       - {table: visit, subjectData: None}
       # Verifies the rules and the map against the data. It lets workers read every table.
       # contentScan: {schedule: "0 2 * * 0"}
-  # A cache. The worker checks it again after settleSeconds, in case the application repopulated it from a read that started before the
-  # erasure.
+  # A cache. The worker checks it a second time, in case the application refilled it from a read that started before the erasure.
   - name: sessions
     type: Redis
     region: us-west
-    settleSeconds: 2
     redis:
       urlFrom:
         secretKeyRef:

@@ -111,7 +111,8 @@ pub struct Target {
     pub cluster: Option<String>,
 
     /// Delay in seconds after an erasure before the target is checked a second time. The second check catches data that a concurrent writer
-    /// put back, such as a cache entry filled from an earlier read. If unset or 0, the erasure is verified only once.
+    /// put back, such as a cache entry filled from an earlier read. The delay also follows the request's erasures at all other targets.
+    /// Defaults to 2 for Redis, and otherwise to 0, which verifies the erasure only once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 86400))]
     pub settle_seconds: Option<i32>,

@@ -75,6 +75,7 @@ pub mod notes;
 pub mod notify;
 pub mod outbox;
 pub mod roles;
+pub mod settling;
 pub mod standby_reads;
 pub mod store_load;
 pub mod suppression;

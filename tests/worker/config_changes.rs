@@ -21,7 +21,7 @@ use crate::{first_request_id, wait_for_requests_to_end};
 
 impl WorkerFixture {
     /// Atomically replaces the workflow configuration with the given revision.
-    fn write_revision(&self, revision: i64, targets: &Value, keys_lost_at: Option<Timestamp>) {
+    pub fn write_revision(&self, revision: i64, targets: &Value, keys_lost_at: Option<Timestamp>) {
         let mut workflow = workflow_config(self.ledger_relay.port, targets);
         workflow["revision"] = revision.into();
         workflow["keysLostAt"] = json!(keys_lost_at);
@@ -315,7 +315,7 @@ async fn ends_unknown_subject_as_no_match_and_erases_table_added_late() {
         .is_some()
     })
     .await;
-    let mut extended_targets = settling_targets.clone();
+    let mut extended_targets = json!([shop_target(), cache_target(1)]);
     let rules = extended_targets[0]["system"]["erase"]
         .as_array_mut()
         .unwrap();

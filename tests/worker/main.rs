@@ -150,6 +150,41 @@ async fn erases_subjects_one_at_a_time_with_evidence() {
     assert_eq!(worker.get("/livez").await.unwrap().0, 200);
 }
 
+/// While the database still has the rows, the application can refill the cache at any time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reads_cache_again_after_the_other_targets_are_done() {
+    let target_specs = serde_json::json!([shop_target(), cache_target(1)]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    checker::install(&fixture).await;
+    let (subjects, bystanders) = generate_subjects("slow", 1);
+    let shop = fixture.shop_admin().await;
+    let mut redis = fixture.connect_redis().await.unwrap();
+    seed_data(&shop, &mut redis, &subjects).await;
+    seed_data(&shop, &mut redis, &bystanders).await;
+    let refuse = "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE EXCEPTION ''no''; END';
+        CREATE TRIGGER refuse BEFORE DELETE ON customers FOR EACH ROW EXECUTE FUNCTION refuse()";
+    shop.batch_execute(refuse).await.unwrap();
+    fixture.start_workers();
+    let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects).await;
+    let ledger = fixture.ledger_admin().await;
+    wait_until("the second read has not completed the step", async || {
+        let sql = "SELECT FROM ledger.step WHERE state = 'waiting' AND settling AND attempts > 1";
+        ledger.query(sql, &[]).await.unwrap().len() == subjects.len()
+    })
+    .await;
+    let refill = redis::Cmd::set(&subjects[0].redis_keys()[0], "stale");
+    refill.exec_async(&mut redis).await.unwrap();
+    shop.batch_execute("DROP TRIGGER refuse ON customers")
+        .await
+        .unwrap();
+    let ids: Vec<Uuid> = requests.keys().copied().collect();
+    wait_until("the request ends", async || {
+        checker::count_open_requests(&ledger, &ids).await.unwrap() == 0
+    })
+    .await;
+    checker::assert_invariants(&fixture, &requests, &bystanders).await;
+}
+
 /// A late writer repopulates the cache after the worker has erased it and verified that it is
 /// empty.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -180,6 +215,8 @@ async fn erases_cache_again_after_late_write() {
         .exec_async(&mut redis)
         .await
         .unwrap();
+    let shorter = serde_json::json!([shop_target(), cache_target(1)]);
+    fixture.write_revision(2, &shorter, None);
     let ids: Vec<Uuid> = requests.keys().copied().collect();
     wait_until(
         "the requests end once the settle time is skipped",

@@ -55,7 +55,6 @@ spec:
   - name: sessions
     type: Redis
     region: germany
-    settleSeconds: 2
     redis:
       urlFrom: {secretKeyRef: {name: sessions, key: url}}
       keys: ["session:{customerId}:*"]

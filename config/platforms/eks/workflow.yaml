@@ -73,7 +73,6 @@ spec:
   - name: sessions
     type: Redis
     region: germany
-    settleSeconds: 2
     # Must cover the retention period of the cache's automatic and manual backups.
     residueDays: 35
     redis:

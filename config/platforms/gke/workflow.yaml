@@ -53,7 +53,6 @@ spec:
   - name: sessions
     type: Redis
     region: germany
-    settleSeconds: 2
     # Must cover the instance's snapshot period, and the retention period of its exports.
     residueDays: 35
     redis:

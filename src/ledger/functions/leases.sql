@@ -208,3 +208,20 @@ BEGIN
                     THEN jsonb_build_object('found', true, 'erased', jsonb_build_array(s.evidence - 'found')) END;
 END
 $$;
+
+-- Returns the requests whose erasures at the other targets did not finish `settle_seconds` ago or earlier, each with the
+-- delay after which to verify `target_name` again. For an unfinished erasure, the delay grows with the request's age,
+-- because an outage or a hold can last for months. A settling step has already erased, and must not count, or two
+-- caches would wait for each other.
+CREATE OR REPLACE FUNCTION worker.settle_delays(requests uuid[], target_name text, settle_seconds double precision)
+RETURNS TABLE (request uuid, seconds double precision)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+    SELECT r.id, max(CASE WHEN s.state = 'done' THEN settle_seconds - extract(epoch FROM now() - s.finished_at)
+                          ELSE greatest(settle_seconds, least(extract(epoch FROM now() - r.submitted_at) / 10, 600)) END)
+    FROM ledger.request r
+    JOIN ledger.step s ON s.request = ANY (ARRAY[r.id])
+    JOIN ledger.queue q ON q.id = ANY (ARRAY[s.queue])
+    WHERE r.id = ANY (requests) AND q.operation = 'erase' AND q.target <> target_name AND NOT q.manual AND NOT s.settling
+      AND (s.state <> 'done' OR s.finished_at > now() - make_interval(secs => settle_seconds))
+    GROUP BY r.id
+$$;

@@ -35,6 +35,9 @@ use domicile_coordination::store_declaration::merge_table_access;
 use domicile_requests::workflow_file;
 use domicile_rules::residency::ResidencyPermissions;
 
+/// The default of `settleSeconds` for a Redis target.
+const CACHE_SETTLE_SECONDS: i32 = 2;
+
 const MAX_CONFIG_BYTES: usize = 1 << 20;
 
 /// The part of a workflow's spec that the residency policy permits, and the problems with the rest.
@@ -459,10 +462,12 @@ fn resolve_target(
             ),
         });
     }
+    // Applications refill a cache from reads that started before the erasure.
+    let default_settle_seconds = target.redis.as_ref().map_or(0, |_| CACHE_SETTLE_SECONDS);
     Ok(Some(workflow_file::Target {
         name: target.name.clone(),
         regions,
-        settle_seconds: target.settle_seconds.unwrap_or(0),
+        settle_seconds: target.settle_seconds.unwrap_or(default_settle_seconds),
         residue_days: target.residue_days,
         withhold: target.withhold.clone(),
         login: target.login(),

@@ -2,6 +2,7 @@
 //! health. It reports a failure only as a [`FailureReason`] and the connector's message, which
 //! contains no identifiers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,6 +11,7 @@ use rand::Rng as _;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{Instrument as _, debug, info, warn};
+use uuid::Uuid;
 
 use crate::batch_size::CallsOutcome;
 use crate::bisection::TargetHealth;
@@ -196,6 +198,8 @@ impl Executor for ErasureExecutor {
                 }
             }
         }
+        // Read before the probe, so that the probe follows what the ledger reports.
+        let settle_delays = self.read_settle_delays(&steps).await;
         let started_at = BootInstant::now();
         let (mut outcome, row_keys) = self
             .erase_guarded(state, lease, &erasure_steps, batch.holds_digest)
@@ -233,10 +237,14 @@ impl Executor for ErasureExecutor {
             }
         }
         let result = outcome.unverified.into_iter().zip(outcome.results);
-        for ((step, (prior_evidence, row_keys)), (unverified, result)) in
+        for ((step, (prior_evidence, row_keys)), (unverified, mut result)) in
             steps.into_iter().zip(prior_evidence).zip(result)
         {
             self.count_timeout(&step, &result);
+            if let ErasureResult::Absent { recheck_after, .. } = &mut result {
+                let delay = settle_delays.get(&step.step.request).copied();
+                *recheck_after = delay.max(*recheck_after);
+            }
             let mut report = self.finish_step(
                 state,
                 claim_sent_at,
@@ -530,6 +538,29 @@ impl ErasureExecutor {
         }
     }
 
+    fn settle_time(&self) -> Option<Duration> {
+        let seconds = u64::try_from(self.context.target.settle_seconds).ok()?;
+        (seconds > 0).then(|| Duration::from_secs(seconds))
+    }
+
+    /// Returns the requests whose second probe comes too early to complete the step, each with the delay
+    /// until the next one.
+    async fn read_settle_delays(&self, steps: &[ClaimedStep]) -> BTreeMap<Uuid, Duration> {
+        let settling = steps.iter().filter(|step| step.settling);
+        let requests: Vec<Uuid> = settling.map(|step| step.step.request).collect();
+        let Some(settle_time) = self.settle_time().filter(|_| !requests.is_empty()) else {
+            return BTreeMap::new();
+        };
+        let (ledger, target) = (&self.context.ledger, &self.context.target.name);
+        match ledger.settle_delays(&requests, target, settle_time).await {
+            Ok(delays) => delays.into_iter().collect(),
+            Err(error) => {
+                warn!(%error, "failed to read the progress at the other targets");
+                requests.into_iter().map(|id| (id, settle_time)).collect()
+            }
+        }
+    }
+
     /// Builds the result of a step and schedules a poll for when the step is next due.
     /// `prior_evidence` comes from earlier attempts, and `unverified` holds the erasures of this
     /// attempt that no probe verified.
@@ -549,10 +580,7 @@ impl ErasureExecutor {
         );
         let context = StepContext {
             is_second_probe: step.settling,
-            settle_time: u64::try_from(self.context.target.settle_seconds)
-                .ok()
-                .filter(|seconds| *seconds > 0)
-                .map(Duration::from_secs),
+            settle_time: self.settle_time(),
             residue: self.connector.residue(),
             now,
         };
