@@ -12,7 +12,7 @@ use crate::{
 use domicile_api::rights_targets::TableErasure;
 use domicile_erasure::export::TableColumns;
 use domicile_erasure::guards::ErasureGuards;
-use domicile_erasure::row_keys::{is_key_name, rule_by_key};
+use domicile_erasure::row_keys::{is_generated_key, is_key_name, rule_by_key};
 use domicile_requests::evidence::Evidence;
 use domicile_requests::model::Finding;
 use domicile_requests::resolution::derived::AccountKey;
@@ -88,9 +88,7 @@ impl<B: Fn(&[TableErasure]) -> Box<dyn Connector> + Send + Sync> Connector for K
                 .iter()
                 .flat_map(|subject| subject.identifiers.iter())
         };
-        // Another person may have taken over a user name, or a cleared row that is no account.
-        let is_generated =
-            |value: &str| value.parse::<i64>().is_ok() || uuid::Uuid::try_parse(value).is_ok();
+        // Another person may have taken over a cleared row that is no account.
         let is_final = |rule: &&TableErasure| {
             rule.clear_columns.is_empty()
                 || guards
@@ -100,7 +98,7 @@ impl<B: Fn(&[TableErasure]) -> Box<dyn Connector> + Send + Sync> Connector for K
         let mut by_key = Vec::new();
         for name in BTreeSet::from_iter(pairs().map(|(name, _)| name)) {
             if is_key_name(name)
-                && pairs().all(|(other, value)| other != name || is_generated(value))
+                && pairs().all(|(other, value)| other != name || is_generated_key(value))
             {
                 by_key.extend(
                     self.rules

@@ -35,6 +35,7 @@
 //! - [`guards`]: keeps an erasure from changing held or retained rows, or an unscanned schema
 //! - `held_rows`: finds the rows of held data subjects that only foreign keys reach
 //! - [`row_keys`]: records the keys of the rows that an address found
+//! - [`late_rules`]: detects rules that were added after an erasure had removed the way to their rows
 //! - `table_name_matching`: guesses from its name which table a column refers to
 //! - `postgresql`, `mysql`: the SQL connectors
 //! - `retaining_connector`: applies `retain` rules around a SQL connector
@@ -63,7 +64,7 @@ pub mod identifier_formats;
 pub mod identifiers;
 pub mod inspection;
 pub mod joins;
-
+pub mod late_rules;
 pub mod opt_out;
 pub mod polymorphic_columns;
 pub mod rds_iam;

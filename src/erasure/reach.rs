@@ -97,9 +97,14 @@ impl<'a> Reach<'a> {
 
     /// Returns a table's name, with the pattern in place of a tenant's schema.
     pub fn name(&self, table: &Table) -> String {
+        self.generalize(&table.name)
+    }
+
+    /// Like [`Self::name`], for a name in a rule.
+    pub fn generalize(&self, name: &str) -> String {
         self.tenants
-            .generalize(&table.name)
-            .unwrap_or_else(|| table.name.clone())
+            .generalize(name)
+            .unwrap_or_else(|| name.to_owned())
     }
 
     /// Returns whether the data subject has rows in a table that are erased or retained.
@@ -220,36 +225,50 @@ impl<'a> Reach<'a> {
     }
 
     fn keeps_link_within(&self, table: u32, rule: &TableErasure, depth: usize) -> bool {
-        let mut cleared = self
-            .graph
-            .rules_of(table)
-            .flat_map(|(_, other)| &other.clear_columns);
         let keeps_parent = |(column, parent): (&String, &String)| {
             self.graph.table_by_name(parent).is_some_and(|parent| {
-                let key = self
-                    .graph
-                    .outgoing(table)
-                    .iter()
-                    .find(|key| key.parent == parent && key.columns.contains(column));
-                let referenced = key
-                    .map(|key| key.referenced)
-                    .or(self.graph.parent_key(rule, parent));
-                self.keeps_key_within(
-                    parent,
-                    &[referenced.unwrap_or_default(), &rule.key_scope].concat(),
-                    depth - 1,
-                ) && !key.is_some_and(|key| self.unlinks(key))
+                let referenced = self.followed_key(table, rule, column, parent);
+                let key = self.find_key(table, column, parent);
+                self.keeps_key_within(parent, &referenced, depth - 1)
+                    && !key.is_some_and(|key| self.unlinks(key))
             })
         };
         depth > 0
             && !rule.clear_columns.is_empty()
             && rule.referenced_by.is_empty()
-            && !cleared.any(|column| {
-                matches_column(rule, column)
-                    || rule.only.contains_key(column)
-                    || rule.key_scope.contains(column)
-            })
+            && !self.clears_link(table, rule)
             && rule.follow.iter().all(keeps_parent)
+    }
+
+    /// Returns whether an erasure clears a column by which `rule` selects its rows.
+    pub fn clears_link(&self, table: u32, rule: &TableErasure) -> bool {
+        let rules = self.graph.rules_of(table);
+        let mut cleared = rules.flat_map(|(_, other)| &other.clear_columns);
+        cleared.any(|column| {
+            matches_column(rule, column)
+                || rule.only.contains_key(column)
+                || rule.key_scope.contains(column)
+        })
+    }
+
+    /// Returns the columns of `parent` to which `rule` follows its `column`.
+    pub fn followed_key(
+        &self,
+        table: u32,
+        rule: &TableErasure,
+        column: &String,
+        parent: u32,
+    ) -> Vec<String> {
+        let key = self.find_key(table, column, parent);
+        let referenced = key
+            .map(|key| key.referenced)
+            .or(self.graph.parent_key(rule, parent));
+        [referenced.unwrap_or_default(), &rule.key_scope].concat()
+    }
+
+    fn find_key(&self, table: u32, column: &String, parent: u32) -> Option<&ForeignKey<'a>> {
+        let mut keys = self.graph.outgoing(table).iter();
+        keys.find(|key| key.parent == parent && key.columns.contains(column))
     }
 
     /// Returns whether the database overwrites a foreign key during an erasure.

@@ -52,7 +52,7 @@ pub fn keyed_rules(
         is_keyed.then(|| KeyedRule {
             index,
             column: column.clone(),
-            name: format!("{KEY_PREFIX}{}", json!([rule.table, column])),
+            name: key_name(&rule.table, column),
         })
     });
     keyed.collect()
@@ -62,6 +62,18 @@ pub fn keyed_rules(
 #[must_use]
 pub fn is_id_column(column: &str) -> bool {
     normalize_name(column).ends_with("id")
+}
+
+/// Returns the identifier name for the values of a table's primary key.
+#[must_use]
+pub fn key_name(table: &str, column: &str) -> String {
+    format!("{KEY_PREFIX}{}", json!([table, column]))
+}
+
+/// Returns whether a key is a number or a UUID. Another person may take over any other, such as a user name.
+#[must_use]
+pub fn is_generated_key(value: &str) -> bool {
+    value.parse::<i64>().is_ok() || uuid::Uuid::try_parse(value).is_ok()
 }
 
 #[must_use]

@@ -1,6 +1,7 @@
 //! Checks a target's rules against the target. Workers and `discover --check` both call it.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Instant;
 
 use crate::accounts::check_partial_keys;
@@ -9,6 +10,7 @@ use crate::content_scan::find_sign_up_columns;
 use crate::coverage::merge_omissions;
 
 use crate::guards::TargetVersion;
+use crate::late_rules::RuleDependencies;
 use crate::reach::{BoundRules, Reach};
 use crate::rule_graph::TableRule;
 use crate::schema::{Schema, TypeClass};
@@ -67,6 +69,7 @@ pub struct TargetChecker {
     cached: Option<CachedSchema>,
     /// The tables of a SQL target, as of the last check.
     pub tables: Vec<MappedTable>,
+    pub dependencies: Arc<RuleDependencies>,
 }
 
 struct CachedSchema {
@@ -97,7 +100,11 @@ impl TargetChecker {
         }
         if let Some(rules) = context.target.system.sql_rules() {
             let schema = self.read_schema(connector, version).await?;
-            self.tables = check_schema(schema, context, &rules, &mut findings);
+            let bound = context.bind(schema, &rules);
+            let reach = Reach::new(schema, &bound);
+            let dependencies = RuleDependencies::new(&reach);
+            self.tables = check_schema(&reach, context, &rules, &mut findings);
+            self.dependencies = Arc::new(dependencies);
         }
         findings.sort_by_key(|finding| finding.severity);
         Ok(findings)
@@ -126,20 +133,19 @@ impl TargetChecker {
 }
 
 fn check_schema(
-    schema: &Schema,
+    reach: &Reach<'_>,
     context: TargetContext<'_>,
     rules: &RulesFile,
     findings: &mut Vec<Finding>,
 ) -> Vec<MappedTable> {
-    let bound = context.bind(schema, rules);
-    let reach = Reach::new(schema, &bound);
-    findings.extend(check_join_types(&reach));
+    let schema = reach.schema;
+    findings.extend(check_join_types(reach));
     if schema.hides_triggers {
         findings.push(Finding::new(Severity::Advice, "the database user cannot see triggers, which may copy erased rows to other tables: \
              grant it TRIGGER on the database, or run discover --check as a user who has that privilege"));
     }
 
-    if let Err(detail) = find_sign_up_columns(&reach, context.target) {
+    if let Err(detail) = find_sign_up_columns(reach, context.target) {
         findings.push(Finding {
             suspected: true,
             ..Finding::new(Severity::Advice, detail)
@@ -147,12 +153,12 @@ fn check_schema(
     }
     match &rules.data_map {
         Some(entries) => {
-            merge_omissions(findings, guessed_omissions::check_triggers(&reach));
-            data_map::apply(&reach, entries, findings);
+            merge_omissions(findings, guessed_omissions::check_triggers(reach));
+            data_map::apply(reach, entries, findings);
         }
-        None => guessed_omissions::apply(&reach, findings),
+        None => guessed_omissions::apply(reach, findings),
     }
-    merge_omissions(findings, check_partial_keys(&reach));
+    merge_omissions(findings, check_partial_keys(reach));
 
     // Targets are erased in any order, so another one cannot cover rows whose link this one removes.
     let siblings = BoundRules::new(schema, &context.sibling_rules(), &[], None);
@@ -167,7 +173,7 @@ fn check_schema(
     if rules.data_map.is_some() {
         summarize_excess(findings);
     }
-    let mut tables = data_map::summary::summarize(&reach, rules);
+    let mut tables = data_map::summary::summarize(reach, rules);
     tables.retain(|table| table.effect != TableEffect::Unmapped || !covered.contains(&table.name));
     tables
 }

@@ -55,6 +55,7 @@ pub fn merge_erasures(
     let found = found.filter(|_| !erasures.is_empty());
     let mut merged = Evidence::from([Fact::Erasures(erasures)]);
     merged.extend(found.map(Fact::Found));
+    merged.extend(prior.late_rules().map(Fact::LateRules));
     merged.extend((!retained.is_empty()).then_some(Fact::Retained(retained)));
     merged
 }

@@ -25,6 +25,7 @@ use super::maintenance;
 use super::metrics::Metrics;
 use super::step_outcome::failure_scope;
 use domicile_connectors::guards::TargetVersion;
+use domicile_connectors::late_rules::RuleDependencies;
 use domicile_connectors::target_check::{TargetChecker, TargetContext, is_transient};
 use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::{Ledger, LedgerError, UPDATE_BATCH_SIZE};
@@ -78,6 +79,8 @@ pub struct CheckerSignals {
     /// From the checker: the state of a SQL target whose findings the ledger has. A part that the
     /// ledger does not know yet is empty.
     pub scanned: watch::Sender<TargetVersion>,
+    /// From the checker, before `scanned`.
+    pub dependencies: watch::Sender<Arc<RuleDependencies>>,
 }
 
 impl CheckerSignals {
@@ -169,6 +172,9 @@ impl RuleChecker {
             };
             let result = result.unwrap_or_else(timed_out);
             let is_scanned = result.is_ok();
+            self.signals
+                .dependencies
+                .send_replace(checker.dependencies.clone());
             let is_identified =
                 (is_scanned || version.is_some()) && self.report_system(version.as_ref()).await;
             if !is_scanned && !has_data_map {

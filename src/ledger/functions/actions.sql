@@ -350,7 +350,7 @@ BEGIN
         UPDATE ledger.request SET state = 'open', blocked_by_omission = false WHERE id = request_id;
         PERFORM ledger.add_missing_steps(ARRAY[request_id]);
         RETURN 'too-late';
-    ELSIF EXISTS (SELECT FROM ledger.omission o WHERE o.accepted IS NULL) THEN
+    ELSIF EXISTS (SELECT FROM ledger.omission o WHERE o.accepted IS NULL) OR ledger.is_blocked_by_late_rule(request_id) THEN
         RETURN 'too-late';
     ELSIF was_blocked THEN
         -- No omission blocks it any more. Its steps decide the final state, because data may have been erased.

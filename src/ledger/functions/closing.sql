@@ -4,6 +4,7 @@
 --   late       outdated, because a target was added or its rules changed: gets the missing steps
 --   applied    an opt-out or correction that needs no more work: closes (an opt-out even without a match)
 --   unapplied  an opt-out or correction that staff must finish: goes to review
+--   unlinked   a rule came too late to find its rows: is blocked in review, unless `despite_omissions`
 --   exported   an access request with data: becomes ready for delivery
 --   matched    a target had data, or none was searched because users retired all steps: closes
 --   unmatched  no target had data: goes to review or closes as nobody-found (the default for a government registry)
@@ -20,13 +21,15 @@ DECLARE
     outdated uuid[];
     matched uuid[];
     exported uuid[];
+    unlinked uuid[];
     unmatched uuid[];
     in_review uuid[];
 BEGIN
     SELECT array_agg(steps.request) FILTER (WHERE v.verdict = 'late'), array_agg(steps.request) FILTER (WHERE v.verdict = 'matched'),
            array_agg(steps.request) FILTER (WHERE v.verdict = 'exported'), array_agg(steps.request) FILTER (WHERE v.verdict = 'unmatched'),
-           array_agg(steps.request) FILTER (WHERE v.verdict = 'applied'), array_agg(steps.request) FILTER (WHERE v.verdict = 'unapplied')
-    INTO outdated, matched, exported, unmatched, applied, unapplied
+           array_agg(steps.request) FILTER (WHERE v.verdict = 'applied'), array_agg(steps.request) FILTER (WHERE v.verdict = 'unapplied'),
+           array_agg(steps.request) FILTER (WHERE v.verdict = 'unlinked')
+    INTO outdated, matched, exported, unmatched, applied, unapplied, unlinked
     FROM (SELECT s.request, coalesce(array_agg(q.target) FILTER (WHERE ledger.is_step_current(s, t)), '{}') AS covered_targets,
                  -- Evidence without `found` is from an earlier release or follows a lost response, so there may have
                  -- been data. A retired step counts only if an erasure at its target was confirmed (not `unanswered`).
@@ -38,6 +41,7 @@ BEGIN
                  CASE WHEN bool_and(s.outcome = 'retired')
                       THEN array_agg(s.evidence ->> 'reason') FILTER (WHERE s.outcome = 'retired') END AS retirement_reasons,
                  bool_or(s.outcome = 'retired' AND s.evidence ->> 'reason' = 'filed-anew') AS is_resubmitted,
+                 bool_or(s.evidence ? 'lateRules') AS has_late_rule,
                  bool_or(s.outcome IN ('exported', 'attested')) AS has_export
           FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue LEFT JOIN ledger.target t ON t.name = q.target
           -- A pending lookup delays the request, but a finished one says nothing about the target's data.
@@ -52,6 +56,7 @@ BEGIN
                 WHEN steps.is_resubmitted THEN 'applied'
                 WHEN ledger.manual_work(r) IS NOT NULL THEN 'unapplied'
                 WHEN steps.found OR r.kind = 'opt-out' AND coalesce('unresolved' = ANY (steps.retirement_reasons), true) THEN 'applied' ELSE 'unapplied' END
+            WHEN steps.has_late_rule IS TRUE AND NOT despite_omissions AND ledger.is_blocked_by_late_rule(r.id) THEN 'unlinked'
             WHEN steps.found AND steps.has_export AND r.kind = 'access' THEN 'exported'
             WHEN steps.found OR 'filed-anew' = ANY (steps.retirement_reasons) OR 'unresolved' <> ALL (steps.retirement_reasons) THEN 'matched'
             ELSE 'unmatched' END
@@ -62,6 +67,9 @@ BEGIN
     END IF;
     IF unapplied IS NOT NULL THEN
         UPDATE ledger.request SET state = 'in-review' WHERE id = ANY (unapplied);
+    END IF;
+    IF unlinked IS NOT NULL THEN
+        UPDATE ledger.request SET state = 'in-review', blocked_by_omission = true WHERE id = ANY (unlinked) AND NOT blocked_by_omission;
     END IF;
     IF outdated IS NOT NULL THEN
         -- A target was added, or its rules changed.
@@ -129,7 +137,7 @@ BEGIN
                    -- A preference signal (it has a `source`) that targets processed must not become a task for staff.
                    AND (r.source IS NULL OR formatted.steps = '[]')
         FROM ledger.request r CROSS JOIN LATERAL (
-            SELECT CASE WHEN has_omissions THEN ledger.with_omissions(listed.steps) ELSE listed.steps END
+            SELECT CASE WHEN has_omissions OR listed.steps @> '[{"evidence": {"lateRules": []}}]' THEN ledger.with_omissions(listed.steps) ELSE listed.steps END
             -- The lookup comes first. The IDs of queues other than erasure queues are negative.
             FROM (SELECT coalesce(jsonb_agg(coalesce(ledger.format_plain_erasure(s, q), ledger.format_step(s, q))
                                             ORDER BY q.operation <> 'resolve', abs(s.queue)), '[]')

@@ -84,8 +84,30 @@ BEGIN
 END
 $$;
 
--- Takes a JSON array of formatted steps, and returns it with the target's `omissions`, if any, added to each finished
--- erasure or export. Those are the steps without the key `operation`.
+-- Returns the omissions of one erasure step: the tables whose rule was added after the step had erased the link to their
+-- rows. They block only that request, and are accepted like any other omission.
+CREATE OR REPLACE FUNCTION ledger.late_rule_omissions(target_name text, evidence jsonb) RETURNS TABLE (name text, detail text, accepted jsonb)
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT late.name, format(
+        'the rule for %1$s was added or changed after this request had erased the rows or columns by which it finds the data subject''s '
+        'rows, so those may remain: select them with `where` instead, or erase the unlinked rows of %1$s yourself and accept this omission',
+        t.table_name), a.justification
+    FROM jsonb_array_elements_text(evidence -> 'lateRules') AS t (table_name)
+    CROSS JOIN LATERAL (SELECT 'unlinked rows of ' || t.table_name) late (name)
+    LEFT JOIN ledger.acceptance a ON a.target = target_name AND a.omission = late.name
+$$;
+
+-- Returns whether such an omission blocks a request. Under changed rules, the step has to be repeated first.
+CREATE OR REPLACE FUNCTION ledger.is_blocked_by_late_rule(request_id uuid) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (
+        SELECT FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue JOIN ledger.target t ON t.name = q.target
+        CROSS JOIN LATERAL ledger.late_rule_omissions(q.target, s.evidence) o
+        WHERE s.request = request_id AND s.evidence ? 'lateRules' AND o.accepted IS NULL AND ledger.is_step_current(s, t))
+$$;
+
+-- Takes a JSON array of formatted steps, and returns it with the target's and the step's `omissions`, if any, added to
+-- each finished erasure or export. Those are the steps without the key `operation`.
 CREATE OR REPLACE FUNCTION ledger.with_omissions(steps jsonb) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(jsonb_agg(s.item || CASE WHEN s.item ->> 'state' = 'done' AND NOT s.item ? 'operation' AND o.listed IS NOT NULL
@@ -95,7 +117,9 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
         -- An accepted omission is listed in every request, but without the advice on fixing it.
         SELECT jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
             'about', o.name, 'accepted', o.accepted, 'detail', CASE WHEN o.accepted IS NULL THEN o.detail END)) ORDER BY o.name)
-        FROM ledger.omission o WHERE o.target = s.item ->> 'target') AS o (listed)
+        FROM (SELECT known.name, known.detail, known.accepted FROM ledger.omission known WHERE known.target = s.item ->> 'target'
+              UNION ALL
+              SELECT * FROM ledger.late_rule_omissions(s.item ->> 'target', s.item -> 'evidence') WHERE s.item -> 'evidence' ? 'lateRules') o) AS o (listed)
 $$;
 
 -- Stores the findings of a worker's coverage scan of a target. `digest` identifies the scanned rules, and is null if
@@ -167,7 +191,8 @@ BEGIN
     END IF;
     PERFORM ledger.require_quorum_commit();
     SELECT array_agg(x.id) INTO request_ids
-    FROM (SELECT r.id FROM ledger.request r WHERE r.blocked_by_omission LIMIT max_rows FOR UPDATE SKIP LOCKED) x;
+    FROM (SELECT r.id FROM ledger.request r WHERE r.blocked_by_omission AND NOT ledger.is_blocked_by_late_rule(r.id)
+          LIMIT max_rows FOR UPDATE SKIP LOCKED) x;
     IF request_ids IS NULL THEN
         RETURN 0;
     END IF;

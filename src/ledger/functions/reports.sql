@@ -17,7 +17,7 @@ CREATE OR REPLACE FUNCTION ledger.reduce_steps(all_steps jsonb) RETURNS jsonb
 LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     -- Without the casts, each call would parse the literals again.
-    ignored_keys CONSTANT text[] := '{readAt,readFrom,coverage,erasedAt,answeredAt,position,transactionId,system,server,notedForRestores,standbys,replicas,
+    ignored_keys CONSTANT text[] := '{readAt,readFrom,coverage,ruleDigests,erasedAt,answeredAt,position,transactionId,system,server,notedForRestores,standbys,replicas,
         secondaries,shards,counted,after,keys,messages,documents,records,files,versions,unfinishedUploads,tombstones,bytes,lockedVersions,
         lockedUntil,softDeletedUntil,oplogDays,residue,disk,binaryLogs,mayStayInFreeSpaceOf,earlierDeletion,attestedBy,exceptedBy,by,at}'::text[];
     -- The evidence keys that can make an outcome less than complete. A test in src/requests/evidence checks the list.

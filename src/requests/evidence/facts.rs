@@ -98,6 +98,8 @@ facts! {
     RespondedAt(Timestamp), responded_at, "answeredAt", "webhook responded at";
     JournalEntry(Uuid), journal_entry, "notedForRestores", "erasure journal entry";
     SharedRowsKept(Vec<String>), shared_rows_kept, "sharedRowsKeptIn", "tables in which rows shared with other data subjects were kept";
+    RuleDigests(String), rule_digests, "ruleDigests", "digests of the applied rules";
+    LateRules(Vec<String>), late_rules, "lateRules", "tables whose rule was added after the link to their rows was erased";
     IncompatibleTables(Vec<String>), incompatible_tables, "cannotHold", "tables whose column type cannot hold the identifier";
     Replicated(bool), replicated, "copiedToOthers", "replicated to other buckets";
     ReplicationUnknown(String), replication_unknown, "copiedToOthers", "replicated to other buckets";

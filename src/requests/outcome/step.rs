@@ -175,6 +175,8 @@ impl StepOutcome {
                 // These decide the result of the step, or the conclusion of the request.
                 Found(_) | Rows(_) | Accounts(_) | SelectedAccounts(_) | RetirementReason(_)
                 | Exception(_) => {}
+                // The ledger lists these among the omissions of the step.
+                LateRules(_) => {}
                 // The connector has included these in the residue period.
                 Replicated(_)
                 | ReplicationUnknown(_)
@@ -225,6 +227,7 @@ impl StepOutcome {
                 | RespondedAt(_)
                 | JournalEntry(_)
                 | JournalUnarchived(_)
+                | RuleDigests(_)
                 | IncompatibleTables(_)
                 | RedisCounters(_)
                 | RowKeys(_)

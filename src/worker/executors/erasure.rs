@@ -170,6 +170,12 @@ impl Executor for ErasureExecutor {
             };
             match identifiers {
                 Ok(identifiers) => {
+                    let dependencies = self.signals.dependencies.borrow();
+                    dependencies.record_late_rules(
+                        &mut prior_evidence,
+                        &identifiers,
+                        step.settling,
+                    );
                     erasure_steps.push(ErasureStep {
                         request: step.step.request,
                         identifiers,
@@ -570,9 +576,16 @@ impl ErasureExecutor {
         claim_sent_at: BootInstant,
         step: &ClaimedStep,
         prior_evidence: &Evidence,
-        unverified: Vec<Evidence>,
-        result: ErasureResult,
+        mut unverified: Vec<Evidence>,
+        mut result: ErasureResult,
     ) -> StepReport {
+        let verified = match &mut result {
+            ErasureResult::Absent { erased, .. } => erased.as_mut(),
+            _ => None,
+        };
+        for erased in unverified.iter_mut().chain(verified) {
+            self.signals.dependencies.borrow().record_rules(erased);
+        }
         // The claim time is derived from the lease expiry, so it is also by the ledger's clock.
         let now = estimate_database_time(
             claimed_at(step),

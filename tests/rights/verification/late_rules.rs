@@ -1,0 +1,105 @@
+//! Tests rules that are added after the first erasure of a request that is still open.
+
+use serde_json::{Value, json};
+
+use super::deployment::Deployment;
+use crate::connectors::sql_fixture::SqlFixture;
+
+const CLINIC: &str = "
+    CREATE TABLE patient (id int PRIMARY KEY, name text);
+    CREATE TABLE visit (id int PRIMARY KEY, patient_id int NOT NULL REFERENCES patient (id));
+    CREATE TABLE lab_result (id int PRIMARY KEY, taken_at int, owner int, finding text);
+    CREATE TABLE bill (id int PRIMARY KEY, patient_id int, street text, city text);
+    CREATE TABLE letter (id int PRIMARY KEY, recipient int);
+    CREATE TABLE page (id int PRIMARY KEY, part_of int);
+    CREATE TABLE notice (id int);
+    INSERT INTO patient VALUES (6, 'Ida'); INSERT INTO visit VALUES (60, 6); INSERT INTO lab_result VALUES (1, 60, 6, 'anemia');
+    INSERT INTO bill VALUES (1, 6, 'High Street', 'Leeds'); INSERT INTO letter VALUES (7, 6); INSERT INTO page VALUES (1, 7)";
+
+/// The map is wrong about `bill.city`. The first erasure leaves the request open, because it lacks four tables.
+const FIRST: &str = "
+dataMap: [{table: bill, columns: [city], subjectData: None}]
+erase:
+- {table: patient, where: {id: customerId}, clearColumns: [name]}
+- {table: visit, follow: {patient_id: patient}}
+- {table: bill, follow: {patient_id: patient}, clearColumns: [patient_id, street]}
+";
+
+/// Completes [`FIRST`]. The rules for `letter` and `page` still find their rows.
+fn complete(lab_result: &str) -> String {
+    let first = FIRST.replace(
+        "dataMap: [",
+        "dataMap: [{table: notice, subjectData: None}, ",
+    );
+    format!(
+        "{first}- {{table: letter, follow: {{recipient: patient}}}}
+- {{table: page, follow: {{part_of: letter}}}}
+- {{table: lab_result, {lab_result}}}
+"
+    )
+}
+
+async fn erase_first(app: &SqlFixture) -> (Deployment, String) {
+    let mut clinic = Deployment::start(app, FIRST).await;
+    let id = clinic.submit(json!({"customerId": "6"})).await;
+    clinic.wait_for_state(&id, "in-review").await.unwrap();
+    assert_eq!(app.query_value("SELECT count(*) FROM visit").await, "0");
+    (clinic, id)
+}
+
+/// Returns the names of the request's omissions once it waits under the current rules.
+async fn wait_for_omissions(clinic: &mut Deployment, id: &str) -> Vec<Value> {
+    let digest = clinic.workflow.targets[0].rules_digest();
+    clinic
+        .wait_for_row(&format!(
+            "SELECT FROM ledger.step WHERE rules = '{digest}' UNION ALL SELECT FROM ledger.closed"
+        ))
+        .await;
+    let request = clinic.client.get(&format!("/v1/requests/{id}")).await.body;
+    assert_eq!(request["state"], "in-review", "{request}");
+    let omissions = request["steps"][0]["omissions"].as_array().unwrap();
+    omissions.iter().map(|o| o["about"].clone()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn request_waits_until_a_rule_can_find_the_rows_of_an_erased_parent() {
+    let run = async |app: &SqlFixture| {
+        let (mut clinic, id) = erase_first(app).await;
+        clinic.change(app, &complete("follow: {taken_at: visit}"));
+        assert_eq!(
+            wait_for_omissions(&mut clinic, &id).await,
+            ["unlinked rows of lab_result"]
+        );
+        let close = format!("/v1/requests/{id}/close");
+        assert_eq!(clinic.client.post(&close, &json!({})).await.status, 409);
+
+        clinic.change(app, &complete("where: {owner: customerId}"));
+        let request = clinic.wait_for_state(&id, "closed").await.unwrap();
+        assert!(!request.to_string().contains("unlinked"), "{request}");
+        let remaining = "SELECT (SELECT count(*) FROM lab_result) + (SELECT count(*) FROM page)";
+        assert_eq!(app.query_value(remaining).await, "0");
+    };
+    let [postgresql, mariadb] = SqlFixture::both(CLINIC).await;
+    tokio::join!(run(&postgresql), run(&mariadb));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn column_added_to_unlinked_rows_is_an_omission_of_that_request_alone() {
+    let app = SqlFixture::postgresql(CLINIC).await;
+    let (mut clinic, id) = erase_first(&app).await;
+    let rules = complete("where: {owner: customerId}").replace("street]", "street, city]");
+    clinic.change(&app, &rules);
+    assert_eq!(
+        wait_for_omissions(&mut clinic, &id).await,
+        ["unlinked rows of bill"]
+    );
+    app.execute("INSERT INTO patient VALUES (8, 'Bo'); INSERT INTO bill VALUES (2, 8, 'a', 'b')")
+        .await;
+    clinic.erase(json!({"customerId": "8"})).await.unwrap();
+
+    let acceptance = "acceptedOmissions: [{target: shop, omission: unlinked rows of bill, reason: ErasedOtherwise, because: by hand}]";
+    clinic.change(&app, &format!("{rules}{acceptance}"));
+    let request = clinic.wait_for_state(&id, "closed").await.unwrap();
+    let omission = &request["steps"][0]["omissions"][0];
+    assert_eq!(omission["accepted"]["because"], "by hand", "{request}");
+}
