@@ -23,6 +23,7 @@ say "customers, orders, sessions: $(left 1 $people)"
 say
 say "\$ kubectl wait --for=condition=Ready rwf/consumers -n records"
 kubectl wait --for=condition=Ready rwf/consumers --namespace records --timeout=300s
+# One worker runs until it has checked the rules.
 workers=deployment/consumers-rights-worker-us-west
 kubectl wait --for=jsonpath='{.spec.replicas}'=0 "$workers" --namespace records --timeout=180s >/dev/null
 say "There are no open requests, so the worker pool is scaled to zero (min: 0 in spec.workers.pools)."

@@ -268,6 +268,8 @@ pub mod reasons {
     pub const REQUESTS_FAIL: &str = "RequestsFail";
     /// The workers' check of a target found a problem that prevents requests from completing.
     pub const TARGET_NOT_READY: &str = "TargetNotReady";
+    /// No worker has checked the current rules of a target yet.
+    pub const RULES_UNCHECKED: &str = "RulesUnchecked";
     /// Open requests are waiting for a target that was removed from the workflow.
     pub const TARGET_RETIRED: &str = "TargetRetired";
     /// A target may hold personal data that is not covered by the rules.

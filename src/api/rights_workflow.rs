@@ -629,7 +629,8 @@ fn default_closed_requests_months() -> i32 {
 pub struct RightsWorkflowStatus {
     /// Conditions of the workflow. `Ready`: the workflow matches its spec. `Reconciling`: the operator is applying the spec. `Stalled`:
     /// manual intervention is required. `Resident`: gateways, workers and the desk run in permitted regions. `Respected`: the locations of
-    /// the running pods are still permitted after any edits to the residency policy or to Regions. `TargetsReady`: no known problem
+    /// the running pods are still permitted after any edits to the residency policy or to Regions. `TargetsReady`: workers have checked
+    /// the current rules, and no known problem
     /// prevents privacy requests from completing in a target. `RulesComplete`: the coverage scan found no omissions other than those in
     /// `spec.acceptedOmissions`. `Reviewed`: no privacy request is waiting for manual review. `KeysPresent`: the keys that decrypt open
     /// privacy requests are available. `DeadlinesFeasible`: all deadlines can be met without exceeding the `max` of any worker pool.

@@ -1,5 +1,7 @@
 //! Counts the open requests and their steps, for the operator.
 
+use std::collections::BTreeMap;
+
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -151,6 +153,9 @@ pub struct LedgerCounts {
     /// The findings that workers reported about the targets' rules.
     #[serde(default)]
     pub findings: Vec<RuleFinding>,
+    /// The digest of the rules that the findings are about, for each target that has been checked.
+    #[serde(default)]
+    pub checked: BTreeMap<String, String>,
     #[serde(default)]
     pub scans: Vec<ScanStatus>,
     /// The number of requests that are done at every target, but held in review because of an

@@ -28,6 +28,7 @@ use domicile_api::labels;
 use domicile_api::names::rights as names;
 use domicile_api::rights_targets::RulesFileStatus;
 use domicile_api::rights_workflow::{Backlog, PoolStatus, Scaling};
+use domicile_requests::workflow_file::Workflow;
 
 /// The findings of planning that go into the status, such as residency violations and missing
 /// objects. Validation problems are passed separately.
@@ -70,8 +71,9 @@ fn build_draft(
     reason: &'static str,
     message: &str,
     resident: ConditionDraft,
+    config: Option<&Workflow>,
 ) -> StatusDraft {
-    let mut targets_ready = targets::targets_ready_condition(&targets::collect_issues(observed));
+    let mut targets_ready = targets::targets_ready_condition(observed, config);
     // The workers report only on the targets that they were given, which may not be the spec's.
     if matches!(progress, Progress::Stalled) && targets_ready.status == Some(true) {
         let message = "the workflow is stalled, so its targets may not be in effect; see the Stalled condition";
@@ -80,7 +82,7 @@ fn build_draft(
     }
     let mut drafts = progress.conditions(reason, message).to_vec();
     drafts.extend([resident, targets_ready]);
-    drafts.push(coverage::rules_complete_condition(observed));
+    drafts.push(coverage::rules_complete_condition(observed, config));
     drafts.extend(coverage::erasures_verified_condition(observed));
     drafts.extend(ledger_conditions(observed));
     drafts.push(worker_status::scaled_condition(observed));
@@ -122,6 +124,7 @@ pub fn on_hold(
         reason,
         message,
         residency_unchecked(),
+        observed.running_config().as_ref(),
     )
 }
 
@@ -135,6 +138,7 @@ pub fn stalled(observed: &ObservedState, problems: &[Problem]) -> StatusDraft {
         reason,
         &message,
         residency_unchecked(),
+        observed.running_config().as_ref(),
     )
 }
 
@@ -206,6 +210,7 @@ pub fn deletion_blocked(observed: &ObservedState) -> StatusDraft {
         reason,
         &message,
         residency_unchecked(),
+        observed.running_config().as_ref(),
     )
 }
 
@@ -297,6 +302,7 @@ pub fn assess(
         reason,
         &message,
         resident_condition(validated, findings),
+        validated.config.as_ref(),
     );
     draft.conditions.push(respected_condition(findings));
     draft.conditions.push(hardened_condition(observed));

@@ -14,6 +14,7 @@ use domicile_api::rights_targets::Target;
 use domicile_api::rights_workflow::AcceptedOmission;
 use domicile_requests::content_scan::ScanStatus;
 use domicile_requests::model::{Finding, Severity};
+use domicile_requests::workflow_file::Workflow;
 
 /// The maximum number of findings in a condition message. `kubectl domicile requests` shows all.
 const MAX_LISTED_FINDINGS: usize = 8;
@@ -85,16 +86,51 @@ fn format_list(mut items: Vec<String>) -> Option<String> {
     (!items.is_empty()).then(|| items.join("; "))
 }
 
+/// Returns a condition of type `kind` that is unknown, unless workers have checked the rules in `config`.
+/// Until then, the absence of findings means nothing.
+#[must_use]
+pub fn unchecked_condition(
+    kind: &'static str,
+    observed: &ObservedState,
+    config: Option<&Workflow>,
+) -> Option<ConditionDraft> {
+    let Some(summary) = observed.ledger.summary() else {
+        let message = "the coverage scan results are unknown because the operator has not read the ledger yet; see the BacklogKnown \
+            condition";
+        return Some(ConditionDraft::unknown(kind, reasons::UNKNOWN, message));
+    };
+    let Some(config) = config else {
+        let message = "the workers have no rules to check yet; see the Ready condition";
+        return Some(ConditionDraft::unknown(kind, reasons::UNKNOWN, message));
+    };
+    let unchecked = config.targets.iter().filter(|target| {
+        let checked = summary.checked_rules.get(&target.name);
+        // Only the cluster that processes a target knows its digest.
+        let is_remote = config.remote_targets.contains(&target.name);
+        !target.system.is_manual()
+            && !checked.is_some_and(|digest| is_remote || *digest == target.rules_digest())
+    });
+    let names = format_list(unchecked.map(|target| target.name.clone()).collect())?;
+    let message = format!(
+        "waiting for a worker to check the current rules of these targets: {names}. If this persists, verify that workers run in their \
+         regions"
+    );
+    Some(ConditionDraft::unknown(
+        kind,
+        reasons::RULES_UNCHECKED,
+        message,
+    ))
+}
+
 /// Returns the `RulesComplete` condition.
 #[must_use]
-pub fn rules_complete_condition(observed: &ObservedState) -> ConditionDraft {
+pub fn rules_complete_condition(
+    observed: &ObservedState,
+    config: Option<&Workflow>,
+) -> ConditionDraft {
     let kind = conditions::RULES_COMPLETE;
-    if observed.ledger.summary().is_none() {
-        return ConditionDraft::unknown(
-            kind,
-            reasons::UNKNOWN,
-            "the coverage scan results are unknown because the operator has not read the ledger yet; see the BacklogKnown condition",
-        );
+    if let Some(unchecked) = unchecked_condition(kind, observed, config) {
+        return unchecked;
     }
     let mut unaccepted = Vec::new();
     let mut accepted_omissions = Vec::new();

@@ -59,6 +59,8 @@ pub struct LedgerSummary {
     /// What the workers found when they checked the erasure rules against each target, as (target
     /// name, finding).
     pub findings: BTreeSet<(String, Finding)>,
+    /// The digest of the rules that workers have checked, by target name.
+    pub checked_rules: BTreeMap<String, String>,
     /// The regions whose workers found omissions (personal data that no erasure rule covers).
     /// `None` if no request is blocked by an omission.
     pub omission_regions: Option<BTreeSet<String>>,
@@ -118,6 +120,7 @@ impl From<&LedgerCounts> for LedgerSummary {
                     .filter(|_| s.target_failure.is_none())
             }),
             pending_targets: pending.map(|s| s.target.clone()).collect(),
+            checked_rules: counts.checked.clone(),
             revision: None,
             rules_digests: None,
             sync_error: None,

@@ -243,7 +243,8 @@ impl WorkflowScaler {
         let omission_regions = backlog
             .summary()
             .and_then(|summary| summary.omission_regions.as_ref());
-        let adjusted = pools::keep_workers_for_omissions(&observed, omission_regions);
+        let mut adjusted = pools::keep_workers_for_omissions(&observed, omission_regions);
+        pools::keep_workers_for_rule_checks(workflow, &mut adjusted);
         let inputs = observed.iter().zip(&adjusted).map(|(observed, pool)| {
             let mut pool = pool.clone();
             if recommend_only || observed.external_manager.is_some() {

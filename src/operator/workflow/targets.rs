@@ -21,6 +21,7 @@ use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::{PrivacyDataStore, RightsWorkflow, conditions, labels};
 use domicile_coordination::workflow::{self as records, MergedTarget, MergedWorkflow};
 use domicile_requests::model::{Severity, is_pending_grant};
+use domicile_requests::workflow_file::Workflow;
 
 /// An issue that keeps requests from completing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -252,11 +253,24 @@ pub fn join_messages<'a>(issues: impl IntoIterator<Item = &'a TargetIssue>) -> S
 
 /// Returns the `TargetsReady` condition.
 #[must_use]
-pub fn targets_ready_condition(issues: &[TargetIssue]) -> ConditionDraft {
+pub fn targets_ready_condition(
+    observed: &ObservedState,
+    config: Option<&Workflow>,
+) -> ConditionDraft {
     let kind = conditions::TARGETS_READY;
-    match issues.first() {
-        Some(first) => ConditionDraft::new(kind, false, first.reason, join_messages(issues)),
-        None => ConditionDraft::new(
+    let issues = collect_issues(observed);
+    let unchecked = coverage::unchecked_condition(kind, observed, config);
+    match (issues.first(), unchecked) {
+        // The issues may be about earlier rules, and this reason starts a worker that finds out.
+        (Some(first), Some(unchecked))
+            if !first.blocks_readiness && unchecked.reason == reasons::RULES_UNCHECKED =>
+        {
+            let message = format!("{}; {}", join_messages(&issues), unchecked.message);
+            ConditionDraft::new(kind, false, unchecked.reason, message)
+        }
+        (Some(first), _) => ConditionDraft::new(kind, false, first.reason, join_messages(&issues)),
+        (None, Some(unchecked)) => unchecked,
+        (None, None) => ConditionDraft::new(
             kind,
             true,
             reasons::AS_SPECIFIED,

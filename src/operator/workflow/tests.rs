@@ -17,6 +17,7 @@ mod rotation;
 mod rules_files;
 mod shadow_workflow;
 mod targets;
+mod unchecked_rules;
 mod worker_status;
 
 use jiff::SignedDuration;

@@ -103,3 +103,22 @@ async fn column_added_to_unlinked_rows_is_an_omission_of_that_request_alone() {
     let omission = &request["steps"][0]["omissions"][0];
     assert_eq!(omission["accepted"]["because"], "by hand", "{request}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ledger_reports_a_target_as_checked_only_for_its_current_rules() {
+    let mut clinic = Deployment::start(&SqlFixture::postgresql(CLINIC).await, FIRST).await;
+    clinic.worker.kill().await.unwrap();
+    let ledger = clinic.ledger.superuser().await;
+    let checked = async || {
+        let sql = "SELECT observer.omissions() -> 'checked' ->> 'shop'";
+        let row = ledger.query_one(sql, &[]).await.unwrap();
+        row.get::<_, Option<String>>(0)
+    };
+    assert_eq!(
+        checked().await,
+        Some(clinic.workflow.targets[0].rules_digest())
+    );
+    let publish = "SELECT worker.publish_targets(2, '{shop}', '{here}', '{other}')";
+    ledger.execute(publish, &[]).await.unwrap();
+    assert_eq!(checked().await, None);
+}

@@ -102,6 +102,9 @@ async fn create_workflow(scope: &TestNamespace, name: &str) -> Result<GatewayEnd
         json!(["session:{customerId}:web", "session:{customerId}:app"]);
     scope.apply(&workflow).await?;
     wait_for_workflow_condition(scope, name, "Ready", "True").await?;
+    // A worker runs until it has checked the rules.
+    wait_for_workflow_condition(scope, name, "TargetsReady", "True").await?;
+    wait_for_replicas(scope, name, |replicas| replicas == 0).await?;
     GatewayEndpoint::for_workflow(scope, name).await
 }
 

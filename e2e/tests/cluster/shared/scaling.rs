@@ -96,8 +96,10 @@ async fn scales_workers_out_for_burst_and_back_to_zero() -> Result<()> {
     scope.apply(&workflow_manifest(&scope)).await?;
     wait_for_workflow_condition(&scope, WORKFLOW, "Ready", "True").await?;
     wait_for_workflow_condition(&scope, WORKFLOW, "DeadlinesFeasible", "True").await?;
+    // The empty pool starts a worker for the check.
+    wait_for_workflow_condition(&scope, WORKFLOW, "TargetsReady", "True").await?;
     assert_eq!(
-        wait_for_replicas(&scope, "none at first", |n| n == 0).await?,
+        wait_for_replicas(&scope, "none after the check", |n| n == 0).await?,
         0
     );
     let gateway = GatewayEndpoint::for_workflow(&scope, WORKFLOW).await?;

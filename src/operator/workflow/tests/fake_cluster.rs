@@ -146,6 +146,8 @@ pub(super) struct FakeCluster {
     /// The summary that a read of the ledger returns.
     pub(super) ledger: LedgerSummary,
     pub(super) ledger_reachable: bool,
+    /// Whether workers check the rules in the ConfigMap before each read of the ledger.
+    pub(super) checks_rules: bool,
     pub(super) rules_files: crate::workflow::effective_rules::FileContents,
 }
 
@@ -203,6 +205,7 @@ impl FakeCluster {
                 ..LedgerSummary::default()
             },
             ledger_reachable: true,
+            checks_rules: true,
             rules_files: Default::default(),
         }
     }
@@ -511,6 +514,12 @@ impl FakeCluster {
         });
         let last = self.observed.ledger.summary().cloned();
         self.ledger.read_at = self.now;
+        if let Some(config) = self.observed.running_config().filter(|_| self.checks_rules) {
+            let targets = config.targets.iter();
+            self.ledger.checked_rules = targets
+                .map(|t| (t.name.clone(), t.rules_digest()))
+                .collect();
+        }
         self.observed.ledger = if self.ledger_reachable && ledger_exists {
             LedgerState::Known(self.ledger.clone())
         } else if last.is_some() {
