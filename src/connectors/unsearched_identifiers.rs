@@ -13,23 +13,18 @@ use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_erasure::guards::ErasureGuards;
 use domicile_requests::evidence::{Evidence, Fact};
 use domicile_requests::model::Finding;
-use domicile_requests::workflow_file::{System, Target};
+use domicile_requests::workflow_file::Target;
 
 /// Wraps `inner` if the target can be searched without one of its identifiers: it has alternative
 /// rules, or is a SQL database, where identity resolution can waive an identifier.
 pub fn report_unsearched(inner: Box<dyn Connector>, target: &Target) -> Box<dyn Connector> {
     let requirements = target.system.requirements();
-    let is_sql = matches!(
-        target.system,
-        System::PostgreSql { .. } | System::MySql { .. }
-    );
-    if !is_sql && !requirements.has_alternatives() {
+    if target.system.sql_rules().is_none() && !requirements.has_alternatives() {
         return inner;
     }
     Box::new(UnsearchedReporter {
         inner,
         requirements,
-        coverage: is_sql.then(|| target.system.data_map().map_or("heuristic", |_| "data map")),
     })
 }
 
@@ -38,14 +33,11 @@ pub fn report_unsearched(inner: Box<dyn Connector>, target: &Target) -> Box<dyn 
 struct UnsearchedReporter {
     inner: Box<dyn Connector>,
     requirements: IdentifierRequirements,
-    /// For a SQL target, how omissions are detected.
-    coverage: Option<&'static str>,
 }
 
 impl UnsearchedReporter {
     /// Records the identifiers that the target's rules use and that this request lacks.
     fn annotate(&self, subject: Subject<'_>, evidence: &mut Evidence) {
-        evidence.extend(self.coverage.map(|kind| Fact::Coverage(kind.into())));
         let has_identifier = |name: &str| subject.identifiers.has(name);
         let unsearched = self.requirements.unsearched(has_identifier);
         if !unsearched.is_empty() {

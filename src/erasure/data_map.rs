@@ -65,7 +65,9 @@ pub fn apply(reach: &Reach<'_>, entries: &[DataMapEntry], findings: &mut Vec<Fin
     }));
     merge_omissions(
         findings,
-        undeclared.iter().map(|gap| to_omission(reach, gap)),
+        undeclared
+            .iter()
+            .map(|gap| to_omission(reach, gap, entries)),
     );
 
     let (kept, others): (Vec<_>, Vec<_>) = declared
@@ -103,16 +105,21 @@ fn intended_cascades(reach: &Reach<'_>, declarations: &Declarations<'_>) -> BTre
     names.collect()
 }
 
-fn to_omission(reach: &Reach<'_>, gap: &Gap<'_>) -> Finding {
+fn to_omission(reach: &Reach<'_>, gap: &Gap<'_>, entries: &[DataMapEntry]) -> Finding {
     let columns = match gap.columns {
         [] => String::new(),
         columns => format!(" columns: [{}],", columns.join(", ")),
     };
-    let detail = format!(
-        "{}. If it needs no rule, declare it in dataMap, as in {{table: {},{columns} subjectData: None}}",
-        gap.describe(reach),
-        reach.name(gap.table)
-    );
+    let remedy = match entries {
+        [] => "The target has no data map yet: draft one with `kubectl domicile discover STORE --update FILE`, or with `--url-env \
+               VARIABLE` instead of STORE"
+            .to_owned(),
+        _ => format!(
+            "If it needs no rule, declare it in dataMap, as in {{table: {},{columns} subjectData: None}}",
+            reach.name(gap.table)
+        ),
+    };
+    let detail = format!("{}. {remedy}", gap.describe(reach));
     Finding {
         blocks_erasure: gap.blocks_erasure,
         ..Finding::new(Severity::Omission, detail).with_object(gap.name(reach))

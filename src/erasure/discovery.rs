@@ -263,7 +263,7 @@ fn plan<'a>(
     for question in questions {
         question.replace_entries(&mut data_map);
     }
-    // A list that has only comments would count as no map at all.
+    // A list that has only comments is null, to which `--update` could not add.
     if rules
         .data_map
         .as_ref()

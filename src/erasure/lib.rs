@@ -19,7 +19,8 @@
 //! - [`joins`]: derives and checks the joins between rules
 //! - [`coverage`]: finds personal data that the rules miss
 //! - [`schema`], `reach`: all tables of a SQL database, and what the rules do to them
-//! - `data_map`, `guessed_omissions`: the omissions with and without a data map
+//! - `data_map`: whatever neither the rules nor the data map account for
+//! - `mysql_triggers`: the tables that MySQL's triggers fill
 //! - `function_source`: guesses which tables a trigger reads and writes
 //! - [`target_check`]: all checks of a target
 //! - [`content_scan`]: searches the rows of a SQL database for identifiers
@@ -80,9 +81,9 @@ pub mod withhold;
 
 mod data_map;
 mod function_source;
-mod guessed_omissions;
 mod held_rows;
 mod mysql;
+mod mysql_triggers;
 mod postgresql;
 mod reach;
 mod retaining_connector;

@@ -14,7 +14,7 @@ use crate::late_rules::RuleDependencies;
 use crate::reach::{BoundRules, Reach};
 use crate::rule_graph::TableRule;
 use crate::schema::{Schema, TypeClass};
-use crate::{data_map, guessed_omissions};
+use crate::{data_map, mysql_triggers};
 use domicile_api::rights_targets::{Resolution, RulesFile, TableErasure};
 use domicile_requests::data_map::{MappedTable, TableEffect};
 use domicile_requests::model::{Finding, Severity};
@@ -151,13 +151,9 @@ fn check_schema(
             ..Finding::new(Severity::Advice, detail)
         });
     }
-    match &rules.data_map {
-        Some(entries) => {
-            merge_omissions(findings, guessed_omissions::check_triggers(reach));
-            data_map::apply(reach, entries, findings);
-        }
-        None => guessed_omissions::apply(reach, findings),
-    }
+    merge_omissions(findings, mysql_triggers::check_triggers(reach));
+    let entries = rules.data_map.as_deref().unwrap_or_default();
+    data_map::apply(reach, entries, findings);
     merge_omissions(findings, check_partial_keys(reach));
 
     // Targets are erased in any order, so another one cannot cover rows whose link this one removes.
@@ -170,9 +166,7 @@ fn check_schema(
     let covered = BTreeSet::from_iter(covered.map(|table| reach.name(table)));
     findings.retain(|f| f.blocks_erasure || f.declared.is_some() || !covered.contains(f.name()));
 
-    if rules.data_map.is_some() {
-        summarize_excess(findings);
-    }
+    summarize_excess(findings);
     let mut tables = data_map::summary::summarize(reach, rules);
     tables.retain(|table| table.effect != TableEffect::Unmapped || !covered.contains(&table.name));
     tables

@@ -151,7 +151,7 @@ pub struct RuleChecker {
 impl RuleChecker {
     /// Checks the rules periodically until the future is dropped.
     pub async fn run(self) {
-        let has_data_map = self.target.system.data_map().is_some();
+        let has_data_map = self.target.system.sql_rules().is_some();
         let mut history = CheckHistory {
             has_data_map,
             ignored_failure: has_data_map,
@@ -451,10 +451,9 @@ impl CheckHistory {
                 let mut findings = vec![Finding::new(Severity::Blocking, failure.detail)];
                 if self.has_data_map && self.completed_checks == 0 {
                     let detail = "the data map has not been compared with the database: see the workflow's TargetsReady condition";
-                    findings.push(Finding {
-                        blocks_erasure: true,
-                        ..Finding::new(Severity::Omission, detail).with_object("unchecked data map")
-                    });
+                    // The scan gate stops erasures, whose steps then report the actual error.
+                    let omission = Finding::new(Severity::Omission, detail);
+                    findings.push(omission.with_object("unchecked data map"));
                 }
                 (findings, false, delay)
             }

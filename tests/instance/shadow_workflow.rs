@@ -253,6 +253,7 @@ impl ShadowWorkflow<'_> {
             "ledger": database,
             "targets": [{ "name": "people", "regions": ["here"], "system": {
                 "type": "PostgreSQL", "store": database, "erase": [{ "table": PEOPLE, "where": { "number": "number" } }],
+                "dataMap": domicile::operator::drills::shadow_workflow::data_map(),
             } }],
         });
         std::fs::write(self.path("workflow.json"), workflow.to_string()).unwrap();

@@ -47,7 +47,10 @@ async fn lifecycle() {
 }
 
 async fn start_shop(load_sql: &str) -> (WorkerFixture, Client) {
-    let fixture = WorkerFixture::new(1, &json!([shop_target()])).await;
+    let mut target = shop_target();
+    target["system"]["dataMap"] =
+        json!([{"table": "mails", "columns": ["order_n"], "subjectData": "None"}]);
+    let fixture = WorkerFixture::new(1, &json!([target])).await;
     let shop = fixture.shop_admin().await;
     // The load skips the checks of foreign keys.
     for sql in [

@@ -55,9 +55,6 @@ fn read_archive_records(archive: &[u8], name: &str) -> Vec<Value> {
 
 /// Replaces the shop's tables with one that has `rows` rows of about 10 kB for the subject, and ten
 /// rows for another subject.
-///
-/// The identifier column is named after the table. If tables shared a column name, each target
-/// would report the other tables as omissions.
 async fn create_large_table(shop: &Client, table: &str, subject: &TestSubject, rows: i32) {
     shop.batch_execute(&format!(
         "DROP TABLE IF EXISTS mails, orders, customers;
@@ -79,6 +76,7 @@ fn table_target(fixture: &WorkerFixture, table: &str) -> Value {
     std::fs::write(credentials.join(table).join("url"), url).unwrap();
     let column = format!("{table}_of");
     json!({"name": table, "regions": [REGION], "system": {"type": "PostgreSQL",
+           "dataMap": [{"table": "part*", "subjectData": "None"}],
            "erase": [{"table": table, "where": {column: "customerId"}}]}})
 }
 

@@ -30,6 +30,11 @@ fn relax_failure_detection(store: &mut Value) {
     store["spec"]["failover"] = json!({ "detectionSeconds": 10 });
 }
 
+/// Returns the data map for a target in the [`shared_store`], in which other tests create tables.
+fn shared_data_map() -> Value {
+    json!([{ "table": "*.*", "subjectData": "ErasedSeparately", "because": "the test bed is deleted" }])
+}
+
 /// Returns the namespace of the `consumers` store that several tests share, some concurrently,
 /// creating the store if necessary.
 ///

@@ -271,8 +271,8 @@ pub struct PostgreSqlTarget {
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub retain: Vec<RetainRule>,
 
-    /// Statements about the tables, columns and foreign keys that the rules do not erase. With a data map, anything that is neither covered
-    /// by a rule nor declared here is an omission. If unset, omissions are guessed from names and keys.
+    /// Statements about the tables, columns and foreign keys that the rules do not erase. Anything that is neither covered by a rule nor
+    /// declared here is an omission, for which requests wait. `kubectl domicile discover --update` drafts the list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 256))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
@@ -329,8 +329,8 @@ pub struct MySqlTarget {
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub retain: Vec<RetainRule>,
 
-    /// Statements about the tables, columns and foreign keys that the rules do not erase. With a data map, anything that is neither covered
-    /// by a rule nor declared here is an omission. If unset, omissions are guessed from names and keys.
+    /// Statements about the tables, columns and foreign keys that the rules do not erase. Anything that is neither covered by a rule nor
+    /// declared here is an omission, for which requests wait. `kubectl domicile discover --update` drafts the list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 256))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]

@@ -25,17 +25,11 @@ pub fn format_findings(target: &DeclaredTarget, findings: &[Finding]) -> String 
             (Severity::Blocking, _) => "error".to_owned(),
             (Severity::Omission, Some(name)) => format!("omission `{name}`"),
             (Severity::Omission, None) => "omission".to_owned(),
-            (Severity::Advice, Some(name)) if finding.suspected => {
-                format!("possible omission `{name}`")
-            }
             (Severity::Advice, _) => "advice".to_owned(),
         };
         text.push_line(format!("  {label}: {}", finding.detail));
     }
-    if findings
-        .iter()
-        .any(|f| f.severity == Severity::Omission || f.suspected)
-    {
+    if findings.iter().any(|f| f.severity == Severity::Omission) {
         text.push_line("Cover each omission with a rule, declare it in dataMap, or accept it in spec.acceptedOmissions.");
     }
     text.into_string()

@@ -33,6 +33,12 @@ const TARGET_NAME: &str = "people";
 /// The only identifier of synthetic data subjects.
 const IDENTIFIER_NAME: &str = "number";
 
+/// Returns the data map of the drill's database, which also holds the client's commits and the ledger.
+#[must_use]
+pub fn data_map() -> Value {
+    json!([{ "table": "*.*", "subjectData": "ErasedSeparately", "because": "the drill drops its database" }])
+}
+
 /// Builds the manifest of the shadow workflow for `workflow`, with the metadata of a drill run.
 pub fn build_shadow_workflow(
     workflow: &RightsWorkflow,
@@ -57,6 +63,7 @@ pub fn build_shadow_workflow(
         "postgresql": {
             "storeRef": workflow.spec.ledger_ref,
             "erase": [{ "table": PEOPLE, "where": { IDENTIFIER_NAME: IDENTIFIER_NAME } }],
+            "dataMap": data_map(),
         },
     }]);
     // A missing row was erased earlier, and the client counts that case, so close the request

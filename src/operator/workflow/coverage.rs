@@ -10,7 +10,6 @@
 
 use super::observe::ObservedState;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
-use domicile_api::rights_targets::Target;
 use domicile_api::rights_workflow::AcceptedOmission;
 use domicile_requests::content_scan::ScanStatus;
 use domicile_requests::model::{Finding, Severity};
@@ -167,16 +166,6 @@ pub fn rules_complete_condition(
             "no coverage scan has reported personal data that the rules do not cover".to_owned()
         }
     };
-    let is_heuristic = |t: &&Target| {
-        t.postgresql.iter().any(|t| t.data_map.is_none())
-            || t.mysql.iter().any(|t| t.data_map.is_none())
-    };
-    let heuristic = observed.workflow.spec.targets.iter().filter(is_heuristic);
-    if let Some(targets) = format_list(heuristic.map(|t| t.name.clone()).collect()) {
-        message = format!(
-            "{message}. Coverage is heuristic for these targets, which have no dataMap: {targets}"
-        );
-    }
     let advice = findings(observed, Severity::Advice)
         .filter(|(target, finding)| find_acceptance(observed, target, finding).is_none())
         .map(|(target, finding)| format_finding(target, finding));

@@ -80,7 +80,9 @@ impl Scenario {
         workflow.resolve = from_value(resolution).unwrap();
         workflow.revision = 1;
         // Both targets are in one database, which two URLs do not reveal.
-        let elsewhere = ["customer", "newsletter"].map(|table| json!({"target": "carts", "omission": table, "reason": "ErasedOtherwise", "because": "by the target shop"}));
+        let elsewhere = [("carts", "customer"), ("carts", "newsletter"), ("shop", "cart")].map(|(target, table)| {
+            json!({"target": target, "omission": table, "reason": "ErasedOtherwise", "because": "by the other target"})
+        });
         workflow.accepted_omissions = from_value(json!(elsewhere)).unwrap();
         workflow.targets = vec![
             target(

@@ -1,4 +1,4 @@
-//! Tests the omissions of SQL targets with and without a data map.
+//! Tests the omissions of SQL targets and their data maps.
 
 use domicile::connectors::target_check::TargetContext;
 use serde_json::json;
@@ -68,28 +68,20 @@ async fn whatever_the_map_does_not_declare_is_an_omission() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn guesses_addresses_files_and_copies_without_a_map() {
-    let schema = "CREATE TABLE avatar_image (id int PRIMARY KEY, bytes text);
-        CREATE TABLE country (id int PRIMARY KEY, name text);
-        CREATE TABLE users (id int PRIMARY KEY, email varchar(99) UNIQUE, avatar_id int REFERENCES avatar_image (id), country_id int REFERENCES country (id));
-        CREATE TABLE document_data (id int PRIMARY KEY, data text);
-        CREATE TABLE document (id int PRIMARY KEY, user_id int NOT NULL REFERENCES users (id), email text, data_id int UNIQUE REFERENCES document_data (id));
-        CREATE TABLE signer (id int PRIMARY KEY, document_id int NOT NULL REFERENCES document (id), email text);
-        CREATE TABLE page (id int PRIMARY KEY, document_id int NOT NULL REFERENCES document (id), number int);
-        CREATE TABLE backup1 (id int, document_id int, number int);
-        CREATE TABLE invitation (id int PRIMARY KEY, email text);
-        CREATE TABLE leads (last_name text); CREATE TABLE posts (author_id int)";
-    let rules = "resolve: {target: shop, table: users, where: {email: email}, yields: {userId: id}}
-erase:
-- {table: users, where: {id: userId}}
-- {table: document, follow: {user_id: users}}
-- {table: signer, follow: {document_id: document}}
-- {table: page, follow: {document_id: document}}";
+async fn target_without_a_map_has_an_empty_map() {
+    let schema = "CREATE TABLE customer (id int PRIMARY KEY, name text); CREATE TABLE newsletter (email varchar(99) PRIMARY KEY);
+        CREATE TABLE ticket (id int PRIMARY KEY, requester_email text, body text); CREATE TABLE audit_log (id int PRIMARY KEY, payload json)";
+    let rules = "erase: [{table: customer, where: {id: customerId}}, {table: newsletter, where: {email: email}}]";
     for fixture in SqlFixture::both(schema).await {
-        assert_eq!(
-            fixture.findings(rules).await,
-            "avatar_image! backup1 document_data! invitation leads? posts? signer.email"
-        );
+        assert_eq!(fixture.findings(rules).await, "audit_log ticket");
+        let context = TargetContext {
+            target: &fixture.target(rules).0,
+            resolution: None,
+            all_targets: &[],
+        };
+        let findings = fixture.check(context).await;
+        let audit_log = findings.iter().find(|f| f.name() == "audit_log").unwrap();
+        assert!(audit_log.detail.contains("discover STORE --update FILE"));
     }
 }
 
@@ -121,11 +113,14 @@ async fn reports_the_table_that_a_mysql_trigger_fills() {
     if is_mariadb {
         assert_eq!(
             fixture.findings(rules).await,
-            "tables filled by trigger keep of users"
+            "Old Rows tables filled by trigger keep of users"
         );
     }
     fixture.execute("GRANT TRIGGER ON shop.* TO worker").await;
     assert_eq!(fixture.findings(rules).await, "Old Rows");
+    let findings = fixture.check(context).await;
+    let is_filled = |detail: &str| detail.contains("trigger keep on users writes to Old Rows");
+    assert!(findings.iter().any(|finding| is_filled(&finding.detail)));
     assert!(!is_blind().await);
 }
 
@@ -147,7 +142,7 @@ async fn postgres_key_that_is_not_enforced_cascades_to_nothing() {
         "ALTER TABLE users DISABLE TRIGGER ALL"
     };
     fixture.execute(sql).await;
-    assert_eq!(fixture.findings(rules).await, "note!");
+    assert_eq!(fixture.findings(rules).await, "note! note.owner");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -156,29 +151,24 @@ async fn second_finding_for_a_table_still_blocks_erasures() {
         CREATE TABLE note (a int REFERENCES users (id), b int REFERENCES zone (id) ON DELETE SET NULL)";
     let rules = "erase: [{table: users, where: {id: userId}, clearColumns: [nick]}, {table: zone, follow: {user_id: users}}]";
     for fixture in SqlFixture::both(schema).await {
-        assert_eq!(fixture.findings(rules).await, "note!");
+        assert_eq!(fixture.findings(rules).await, "note! note.a note.b!");
     }
 }
 
 #[tokio::test]
 async fn targets_on_one_store_do_not_report_each_others_tables() {
     let fixture = SqlFixture::postgresql("CREATE TABLE users (email text); CREATE TABLE leads (email text); CREATE TABLE rest (email text)").await;
-    for map in ["", "dataMap: []"] {
-        let mut targets = ["users", "leads"].map(|table| {
-            fixture
-                .target(&format!(
-                    "erase: [{{table: {table}, where: {{email: email}}}}]\n{map}"
-                ))
-                .0
-        });
-        targets[1].name = "marketing".into();
-        let context = TargetContext {
-            target: &targets[0],
-            resolution: None,
-            all_targets: &targets,
-        };
-        assert_eq!(summarize(&fixture.check(context).await), "rest");
-    }
+    let mut targets = ["users", "leads"].map(|table| {
+        let rules = format!("erase: [{{table: {table}, where: {{email: email}}}}]");
+        fixture.target(&rules).0
+    });
+    targets[1].name = "marketing".into();
+    let context = TargetContext {
+        target: &targets[0],
+        resolution: None,
+        all_targets: &targets,
+    };
+    assert_eq!(summarize(&fixture.check(context).await), "rest");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -122,3 +122,31 @@ async fn ledger_reports_a_target_as_checked_only_for_its_current_rules() {
     ledger.execute(publish, &[]).await.unwrap();
     assert_eq!(checked().await, None);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn target_without_a_map_keeps_the_parent_until_its_children_have_a_rule() {
+    let schema = "CREATE TABLE patient (id int PRIMARY KEY, name text);
+        CREATE TABLE visit (id int PRIMARY KEY, patient_id int NOT NULL REFERENCES patient (id));
+        CREATE TABLE lab_result (id int PRIMARY KEY, visit_id int, patient_id int, finding text);
+        INSERT INTO patient VALUES (6, 'Ida'); INSERT INTO visit VALUES (60, 6); INSERT INTO lab_result VALUES (1, 60, 6, 'anemia')";
+    let first = "erase:
+- {table: patient, where: {id: customerId}, clearColumns: [name]}
+- {table: visit, follow: {patient_id: patient}}
+";
+    let run = async |app: &SqlFixture| {
+        let mut clinic = Deployment::start(app, first).await;
+        let id = clinic.submit(json!({"customerId": "6"})).await;
+        clinic
+            .wait_for_row("SELECT FROM ledger.queue WHERE failure = 'rules-leave-out'")
+            .await;
+        let added = "- {table: lab_result, follow: {visit_id: visit}}";
+        clinic.change(app, &format!("{first}{added}"));
+        clinic.wait_for_state(&id, "closed").await.unwrap();
+        assert_eq!(
+            app.query_value("SELECT count(*) FROM lab_result").await,
+            "0"
+        );
+    };
+    let [postgresql, mariadb] = SqlFixture::both(schema).await;
+    tokio::join!(run(&postgresql), run(&mariadb));
+}

@@ -41,8 +41,6 @@ const WRITE_PGBENCH_SCRIPT: &str = "echo \"insert into bench_insert (payload) va
 pub enum Case {
     /// Latency of sequential requests, from acceptance until the data is gone.
     Absent,
-    /// The same latency with a data map.
-    Mapped,
     /// Throughput of many clients that submit single requests, compared with pgbench.
     Accept,
     /// Latency while traffic quadruples and the primary is killed.
@@ -112,9 +110,9 @@ async fn measure(scope: &TestNamespace, plan: &RightsBenchOptions) -> Result<Vec
     sessions::start(scope, "us-west-2").await?;
     scope.wait_for_ready(STORE).await?;
     scope.start_client(CLIENT, "us-west-2", STORE).await?;
-    // The first and the last data subjects are for the latency case, and the rest are for the two backlogs.
+    // The first data subjects are for the latency case, and the rest are for the two backlogs.
     let latency_subjects = plan.runs * 200;
-    let subject_count = 2 * latency_subjects + 2 * plan.batch;
+    let subject_count = latency_subjects + 2 * plan.batch;
     subjects::populate(scope, CLIENT, subject_count).await?;
     let table = "CREATE TABLE IF NOT EXISTS bench_insert (id bigserial PRIMARY KEY, payload bytea, at timestamptz DEFAULT now())";
     scope.client_sql(CLIENT, table).await?;
@@ -124,23 +122,6 @@ async fn measure(scope: &TestNamespace, plan: &RightsBenchOptions) -> Result<Vec
     let mut metrics = Vec::new();
     if plan.includes(Case::Absent) {
         metrics.extend(measure_erasure_latency(scope, &gateway, 1..=latency_subjects).await?);
-    }
-    if plan.includes(Case::Mapped) {
-        let data_map = json!([{"table": "bench_insert", "subjectData": "None"}]);
-        // A new worker cannot still be running with the earlier rules.
-        apply_workflow(scope, 0, Some(data_map.clone())).await?;
-        apply_workflow(scope, 1, Some(data_map)).await?;
-        let results = measure_erasure_latency(
-            scope,
-            &gateway,
-            subject_count - latency_subjects + 1..=subject_count,
-        )
-        .await?;
-        metrics.extend(results.into_iter().map(|result| BenchResult {
-            name: format!("{}/mapped", result.name),
-            ..result
-        }));
-        set_worker_count(scope, 1).await?;
     }
     if plan.includes(Case::Accept) {
         set_worker_count(scope, 0).await?;
@@ -177,27 +158,16 @@ async fn measure(scope: &TestNamespace, plan: &RightsBenchOptions) -> Result<Vec
     Ok(metrics)
 }
 
-async fn set_worker_count(scope: &TestNamespace, count: usize) -> Result<()> {
-    apply_workflow(scope, count, None).await
-}
-
 /// Applies the workflow and waits until it has exactly `count` workers.
 ///
 /// The Redis keys are listed without wildcards, as the manual recommends for large databases,
 /// because a pattern requires a scan of all keys.
-async fn apply_workflow(
-    scope: &TestNamespace,
-    count: usize,
-    data_map: Option<serde_json::Value>,
-) -> Result<()> {
+async fn set_worker_count(scope: &TestNamespace, count: usize) -> Result<()> {
     let mut workflow = subjects::workflow_manifest(&scope.namespace, STORE, POLICY, REGION);
     workflow["spec"]["targets"][1]["redis"]["keys"] =
         json!(["session:{customerId}:web", "session:{customerId}:app"]);
     workflow["spec"]["workers"]["pools"][0]["min"] = json!(count);
     workflow["spec"]["workers"]["pools"][0]["max"] = json!(count.max(2));
-    if let Some(entries) = data_map {
-        workflow["spec"]["targets"][0]["postgresql"]["dataMap"] = entries;
-    }
     // Keep the number of workers fixed, even under a backlog.
     workflow["spec"]["workers"]["scaling"] = json!("Recommend");
     scope.apply(&workflow).await?;

@@ -30,7 +30,18 @@ pub fn workflow_manifest(namespace: &str, store: &str, policy: &str, region: &st
 /// Returns a workflow target that erases the customers and purchases in `store`.
 #[must_use]
 pub fn store_target(name: &str, store: &str) -> Value {
-    json!({ "name": name, "type": "PostgreSQL", "postgresql": { "storeRef": { "name": store }, "erase": [
+    // The tables that benchmarks and tests write to meanwhile.
+    let data_map = [
+        "beat",
+        "bench_insert",
+        "kept",
+        "marker",
+        "rate",
+        "seen",
+        "tick",
+    ]
+    .map(|table| json!({ "table": table, "subjectData": "None" }));
+    json!({ "name": name, "type": "PostgreSQL", "postgresql": { "storeRef": { "name": store }, "dataMap": data_map, "erase": [
         { "table": "customer", "where": { "id": "customerId" } },
         { "table": "purchase", "where": { "customer_id": "customerId" } },
     ] } })

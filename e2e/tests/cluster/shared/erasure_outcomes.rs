@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{Secret, Service};
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::shared_store;
+use crate::{shared_data_map, shared_store};
 
 /// The name of the workflow, whose ledger is in the `consumers` store.
 const WORKFLOW: &str = "desk";
@@ -84,7 +84,7 @@ fn erasure_rules() -> Vec<Value> {
 }
 
 fn postgres_target(name: &str, rules: &[Value]) -> Value {
-    json!({ "name": name, "type": "PostgreSQL", "postgresql": { "storeRef": { "name": "consumers" }, "erase": rules } })
+    json!({ "name": name, "type": "PostgreSQL", "postgresql": { "storeRef": { "name": "consumers" }, "erase": rules, "dataMap": shared_data_map() } })
 }
 
 async fn apply_workflow(scope: &TestNamespace, targets: &[Value]) -> Result<()> {

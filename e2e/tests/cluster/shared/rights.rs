@@ -21,12 +21,16 @@ use kube::ResourceExt;
 use kube::api::{DeleteParams, DynamicObject, ListParams, LogParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::{DEFAULT_PLACEMENT, POLL_INTERVAL, shared_store};
+use crate::{DEFAULT_PLACEMENT, POLL_INTERVAL, shared_data_map, shared_store};
 
 /// Creates a workflow for the `consumers` store, waits until it is ready, and returns its gateway.
 async fn create_workflow(scope: &TestNamespace) -> Result<GatewayEndpoint> {
     let workflow = subjects::workflow_manifest(&scope.namespace, "consumers", POLICY, "us-west");
-    scope.apply(&workflow).await?;
+    start_workflow(scope, &workflow).await
+}
+
+async fn start_workflow(scope: &TestNamespace, workflow: &Value) -> Result<GatewayEndpoint> {
+    scope.apply(workflow).await?;
     wait_for_workflow_condition(scope, "consumers", "Ready", "True").await?;
     GatewayEndpoint::for_workflow(scope, "consumers").await
 }
@@ -319,7 +323,10 @@ async fn blocked_requests_stay_open_and_spare_other_subjects() -> Result<()> {
     scope.start_client("app", "us-west-2", "consumers").await?;
     let tables = "DROP TABLE IF EXISTS purchase, customer";
     scope.client_sql("app", tables).await?;
-    let gateway = create_workflow(&scope).await?;
+    let mut workflow =
+        subjects::workflow_manifest(&scope.namespace, "consumers", POLICY, "us-west");
+    workflow["spec"]["targets"][0]["postgresql"]["dataMap"] = shared_data_map();
+    let gateway = start_workflow(&scope, &workflow).await?;
     let mut client = gateway.client();
     // The ledger outlives its workflow and remembers the idempotency keys of earlier runs, so make
     // the keys unique.

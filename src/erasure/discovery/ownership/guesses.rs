@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use super::{Ownership, Route};
 use crate::discovery::column_profile::MIN_VALUES;
-use crate::guessed_omissions::is_attachment;
 use crate::rule_graph::OnDelete;
 use crate::schema::links::{Link, LinkSource};
 use crate::schema::vocabulary::{
@@ -427,4 +426,12 @@ fn is_private(table: &Table) -> bool {
     [&PRIVATE_TABLES, &FINANCIAL_TABLES]
         .iter()
         .any(|terms| terms.contains(table.noun().as_str()))
+}
+
+/// Returns whether a row of `parent` appears to be a part of the row that refers to it, such as its photo.
+fn is_attachment(child: &Table, columns: &[String], parent: &Table) -> bool {
+    let is_one_to_one = columns
+        .iter()
+        .any(|name| child.column(name).is_some_and(|c| c.unique));
+    parent.holds_files() || is_one_to_one && parent.columns.iter().any(Column::is_content)
 }

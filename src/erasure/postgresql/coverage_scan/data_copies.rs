@@ -11,10 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::report::{CoveredTables, ReportBuilder, format_names};
 use super::rule_scope::find_polymorphic_columns;
 use super::snapshot::{CatalogSnapshot, TableWithIdentifier};
-use crate::guessed_omissions::MIN_LOOK_ALIKE_COLUMNS;
 use crate::polymorphic_columns::{discriminator_column, normalize_name};
 use domicile_api::rights_targets::TableErasure;
 use domicile_requests::model::Severity;
+
+/// A table with fewer columns may have the same columns as another by coincidence.
+const MIN_LOOK_ALIKE_COLUMNS: usize = 3;
 
 /// Extensions that store statements together with their values.
 const STATEMENT_HISTORY_EXTENSIONS: [&str; 3] = ["pg_qualstats", "pg_stat_monitor", "powa"];

@@ -164,7 +164,7 @@ fn honors_accepted_omissions_and_reports_unmatched_ones() {
         let (status, _, message) = settled_condition(&mut cluster, RULES_COMPLETE);
         assert_eq!(status, "True", "{message}");
         assert!(
-            message.ends_with("in target accounts (reason: NoPersonalData). Coverage is heuristic for these targets, which have no dataMap: accounts"),
+            message.ends_with("in target accounts (reason: NoPersonalData)"),
             "{message}"
         );
     }
@@ -209,8 +209,7 @@ fn acceptance_that_quotes_a_former_text_is_reported_with_the_name_to_use() {
     assert_eq!(status, "True", "{message}");
     assert_eq!(
         message,
-        "all omissions are accepted in spec.acceptedOmissions: audit.history in target accounts (reason: NoPersonalData). Coverage is \
-         heuristic for these targets, which have no dataMap: accounts"
+        "all omissions are accepted in spec.acceptedOmissions: audit.history in target accounts (reason: NoPersonalData)"
     );
 }
 
