@@ -166,6 +166,12 @@ async fn backup_from_62968f6f_restores_and_replays_erasure_journal() {
 }
 
 #[tokio::test]
+async fn backup_from_ed2431e3_restores_and_replays_erasure_journal() {
+    let archive = include_bytes!("../released/ed2431e3/backup.zip");
+    assert_restores(archive, postgres_major_bin_dir(15)).await;
+}
+
+#[tokio::test]
 #[ignore = "make soak: creates the backup fixture for a release"]
 async fn backup_fixture_of_current_code_restores() {
     let archive = create_archive().await;

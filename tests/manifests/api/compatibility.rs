@@ -26,11 +26,12 @@ const PLURALS: [&str; 6] = [
     "failoverdrills",
 ];
 /// Each release, with the number of its CRDs.
-const RELEASES: [(&str, usize); 4] = [
+const RELEASES: [(&str, usize); 5] = [
     ("1344a96", 4),
     ("79ec0e4", 5),
     ("19dc5ed", 6),
     ("62968f6f", 6),
+    ("ed2431e3", 6),
 ];
 
 /// Returns every change in the `new` CRD that is incompatible with the `old` one.

@@ -93,6 +93,7 @@ fn objects_of_released_versions_are_preserved() {
         (include_str!("released/79ec0e4.json"), &[]),
         (include_str!("released/19dc5ed.json"), &[]),
         (include_str!("released/62968f6f.json"), &[]),
+        (include_str!("released/ed2431e3.json"), &[]),
     ] {
         let before: Vec<Value> = serde_json::from_str(text).unwrap();
         let (current, mut differences) = (current_objects(), vec![]);
