@@ -3,6 +3,7 @@
 //!
 //! - `events`: the events, and the generator that derives a history from a seed
 //! - `application`: the application's schema, rows and workflow
+//! - `operator`: resolves that workflow with the operator's own code
 //! - `deployment`: the running processes
 //! - `runner`: carries out the events
 //! - `oracle`: decides whether a guarantee is broken, without any of the product's code
@@ -13,6 +14,7 @@ mod application;
 mod cases;
 mod deployment;
 mod events;
+mod operator;
 mod oracle;
 mod runner;
 mod shrink;

@@ -249,24 +249,17 @@ pub async fn observe(
         pods,
         ownership: assess_ownership(&workflow, &children, &own_secrets),
         children,
-        keys: None,
-        rules_files: RulesFiles::default(),
-        keys_unlabeled: false,
         other_ledgers: find_other_ledgers(ctx, owner),
-        certificates: BTreeMap::new(),
-        secrets: BTreeMap::new(),
         gateway_binding: gateway_binding
             .map(|b| observe_binding(&b, Frontend::Gateway, namespace, name)),
         desk_binding: desk_binding.map(|b| observe_binding(&b, Frontend::Desk, namespace, name)),
-        cookie_keys: None,
-        proxy_secret: None,
         referenced_secrets: referenced,
         url_databases: url_databases.concat(),
         ledger: controller_state
             .backlogs
             .ledger_state(workflow.uid().as_deref()),
         scaling: controller_state.scaling.get(workflow.uid().as_deref()),
-        workflow,
+        ..ObservedState::new(workflow)
     };
     let contents = Box::pin(read_rules_files(&ctx.client, &observed.workflow)).await?;
     observed.load_rules_files(&contents);
@@ -446,6 +439,41 @@ fn observe_binding(
 }
 
 impl ObservedState {
+    /// Returns the state of a cluster in which only the workflow exists.
+    #[must_use]
+    pub fn new(workflow: Arc<RightsWorkflow>) -> Self {
+        Self {
+            workflow,
+            rules_files: RulesFiles::default(),
+            namespace_labels: BTreeMap::new(),
+            namespace_terminating: false,
+            policy: None,
+            namespace_policy: None,
+            store_policies: BTreeMap::new(),
+            regions: Vec::new(),
+            nodes: NodeList::default(),
+            stores: BTreeMap::new(),
+            clusters: ObservedClusters::default(),
+            store_cas: BTreeMap::new(),
+            pods: Vec::new(),
+            children: BTreeMap::new(),
+            ownership: Ownership::default(),
+            keys: None,
+            keys_unlabeled: false,
+            other_ledgers: BTreeMap::new(),
+            certificates: BTreeMap::new(),
+            secrets: BTreeMap::new(),
+            gateway_binding: None,
+            desk_binding: None,
+            cookie_keys: None,
+            proxy_secret: None,
+            referenced_secrets: BTreeMap::new(),
+            url_databases: Vec::new(),
+            ledger: LedgerState::Unread,
+            scaling: None,
+        }
+    }
+
     pub(super) fn load_rules_files(&mut self, contents: &FileContents) {
         if self
             .workflow

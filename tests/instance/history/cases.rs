@@ -2,10 +2,11 @@
 //! accounts remain in the end. Data subjects 1 to 3 have signed up before it begins.
 
 use super::events::Event::{
-    AddDatabase, AddPhoneRule, AddTable, ChangeAddress, CoverTables, DisableBackups, EnableBackups,
-    Failover, GuestDeletion, Hold, Import, MarkRecoveryTarget, Message, MistypedHold, OptIn,
-    Release, RenameIdentifier, RenameTarget, Request, Restore, RestoreAgain, Review, SignUp,
-    TakeAddressOf, Upgrade,
+    AddDatabase, AddLookup, AddPhoneRule, AddTable, CapitalizeStoredAddress, ChangeAddress,
+    CoverTables, DeletionAndAccess, DisableBackups, EnableBackups, Failover, GuestDeletion, Hold,
+    Import, MarkRecoveryTarget, Message, MistypedHold, OptIn, Release, RenameIdentifier,
+    RenameTarget, RepeatDeletion, Request, Restore, RestoreAgain, Review, SignUp,
+    SignUpWithAddressOf, TakeAddressOf, Upgrade,
 };
 use super::events::{Approval, Event, Given, Kind, Link, Subject};
 use crate::upgrade::driver::STEPS;
@@ -23,18 +24,34 @@ const fn opt_out(subject: Subject, given: Given) -> Event {
 }
 
 macro_rules! cases {
-    ($($name:ident: $events:expr => $customers:literal;)*) => {$(
+    ($first:expr; $($name:ident: $events:expr => $customers:literal;)*) => {$(
         #[test]
         #[ignore = "make soak: each case starts a store, and most a second one"]
         fn $name() {
-            let history = [&[1, 2, 3].map(SignUp)[..], &$events].concat();
+            let history = [&$first[..], &[1, 2, 3].map(SignUp), &$events].concat();
             let customers = super::run_history(&history).unwrap_or_else(|failure| panic!("{failure}"));
             assert_eq!(customers, $customers);
         }
     )*};
 }
 
+// The shortest manifest, which has no `spec.resolve`.
 cases! {
+    [];
+    address_matches_in_any_stored_case: [CapitalizeStoredAddress(1), erase(1, Given::AddressAndId)] => "2 3";
+    mistyped_id_erases_only_the_requester: [erase(1, Given::AddressAndIdOf(2))] => "2 3";
+    shared_address_erases_only_the_requester: [SignUpWithAddressOf(4, 1), erase(4, Given::AddressAndId)] => "1 2 3";
+    cascade_spares_a_held_partner: [Hold(1), AddTable(Link::Cascade), erase(2, Given::AddressAndId), CoverTables] => "1 3";
+    id_of_another_tenant_is_spared: [AddTable(Link::PartOfKey), erase(1, Given::AddressAndId)] => "2 3";
+    export_precedes_the_deletion: [
+        DeletionAndAccess(1), Request(Kind::Access, 2, Given::AddressAndId, Approval::Needed), erase(2, Given::AddressAndId),
+    ] => "3";
+    repeated_deletion_is_one_request: [erase_after_approval(1, Given::AddressAndId), RepeatDeletion(1)] => "2 3";
+    rule_that_follows_an_erased_table_finds_its_rows: [AddTable(Link::ThroughPurchase), erase(1, Given::AddressAndId)] => "2 3";
+}
+
+cases! {
+    [AddLookup];
     import_keeps_erasures_holds_and_opt_outs: [
         erase(1, Given::Address), Hold(2), erase(2, Given::AddressAndId), opt_out(3, Given::Id), Failover, SignUp(4), Import, SignUp(5),
     ] => "3-sale 4 5";

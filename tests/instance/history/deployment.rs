@@ -1,5 +1,5 @@
-//! The processes of a history: a store with backups, a gateway and a worker. This
-//! module writes the files and the status fields that the operator would.
+//! The processes of a history: a store with backups, a gateway and a worker. This module writes
+//! the files and the status fields that the operator has resolved.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -7,23 +7,24 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use domicile::api::names::rights::{Role, database, role};
-use domicile::api::privacy_data_store::{DatabaseAccess, InstanceRole, TableAccess};
+use domicile::api::privacy_data_store::{InstanceRole, RightsAccess};
 use domicile::backup::bucket::BackupBucket;
 use domicile::backup::mounted_secret::{DESTINATION_FILE, SUSPENDED_FILE, SuspendedBackups};
-use domicile::requests::workflow_file::{System, Workflow};
+use domicile::requests::workflow_file::System;
 use domicile_test_support::gateway_client::{GatewayClient, plain_http_get};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
-use super::application::BILLING_DATABASE;
+use super::application::{BILLING_DATABASE, url_target};
+use super::operator::{REGION, ResolvedWorkflow, resolve};
 use crate::backup::wait_for_archive;
 use crate::fixture::{Fixture, Node, PASSWORD, PORT, domicile_binary, psql, wait_until};
 use crate::import::source::Source;
 use crate::restore::BackupFixture;
 use crate::upgrade::driver::{Instances, Kill, NEW_MAJOR};
-use crate::workflow_access::{WORKFLOW, conninfo, consumers_access, request_access, table_access};
+use crate::workflow_access::{WORKFLOW, conninfo, request_access};
 
 /// The number of the loopback address on which the gateway and the worker listen.
 const PODS_HOST: u8 = 21;
@@ -241,41 +242,57 @@ impl Store {
         Vec::from_iter(hosts.map(|host| self.fixture.address(host).to_string()))
     }
 
-    /// Returns a database's address in the form that `workflow.json` has.
-    pub fn address_of(&self, database: &str) -> Value {
-        json!({"hosts": self.hosts(), "port": PORT, "name": database})
+    fn billing_url(&self) -> String {
+        let password: String = PASSWORD.bytes().map(|b| format!("%{b:02X}")).collect();
+        let hosts: Vec<_> = self.hosts().iter().map(|h| format!("{h}:{PORT}")).collect();
+        format!(
+            "postgresql://app:{password}@{}/{BILLING_DATABASE}?target_session_attrs=read-write",
+            hosts.join(",")
+        )
+    }
+
+    /// Resolves the spec, with a target for the source of an import, and points it to the instances.
+    fn resolve_workflow(&self, mut spec: Value, generation: usize) -> ResolvedWorkflow {
+        let targets = spec["targets"].as_array().unwrap();
+        let has_billing = targets.iter().any(|t| t["name"] == BILLING_DATABASE);
+        let mut urls = Vec::from_iter(has_billing.then(|| self.billing_url()));
+        if let Some((url, resolves)) = &self.source_target {
+            let target = url_target(SOURCE_TARGET, targets[0]["postgresql"].clone());
+            spec["targets"].as_array_mut().unwrap().push(target);
+            if *resolves && spec.get("resolve").is_some() {
+                spec["resolve"]["target"] = json!(SOURCE_TARGET);
+            }
+            replace_file(&self.path("targets/legacy/url"), url);
+            replace_file(&self.path("targets/legacy/ca.crt"), &self.fixture.ca.pem);
+            urls.push(url.clone());
+        }
+        let mut resolved = resolve(spec, generation, &self.fixture.store().spec, &urls);
+        let System::PostgreSql {
+            store: Some(application),
+            ..
+        } = &mut resolved.config.targets[0].system
+        else {
+            panic!("the first target is the store");
+        };
+        for database in [application, &mut resolved.config.ledger] {
+            database.hosts = self.hosts();
+            database.port = PORT;
+        }
+        resolved
     }
 
     /// Applies a revision of the workflow, and returns a client once it is in effect. The worker
     /// keeps running, and the gateway is replaced, because it reloads only every five seconds.
-    pub async fn apply_workflow(&mut self, mut workflow: Value, revision: usize) -> GatewayClient {
-        let settings = json!({
-            "name": WORKFLOW, "namespace": "n", "regimes": ["eu-gdpr"], "revision": revision,
-            "promptnessSeconds": 10, "closedRequestsMonths": 24, "ledger": self.address_of(&database(WORKFLOW)),
-            "nobodyFound": {"requests": "Close", "lists": "Close"},
-        });
-        for (key, value) in settings.as_object().unwrap() {
-            workflow[key] = value.clone();
-        }
-        if let Some((url, resolves)) = &self.source_target {
-            let mut target = workflow["targets"][0].clone();
-            target["system"]["store"].take();
-            target["name"] = json!(SOURCE_TARGET);
-            if *resolves {
-                workflow["resolve"]["target"] = json!(SOURCE_TARGET);
-            }
-            workflow["targets"].as_array_mut().unwrap().push(target);
-            replace_file(&self.path("targets/legacy/url"), url);
-            replace_file(&self.path("targets/legacy/ca.crt"), &self.fixture.ca.pem);
-        }
-        let workflow: Workflow = serde_json::from_value(workflow).unwrap();
-        self.grant_access(&workflow).await;
-        replace_file(&self.path("workflow.json"), &workflow.to_json().unwrap());
+    pub async fn apply_workflow(&mut self, spec: Value, generation: usize) -> GatewayClient {
+        let ResolvedWorkflow { config, access } = self.resolve_workflow(spec, generation);
+        let revision = config.revision;
+        self.grant_access(access).await;
+        replace_file(&self.path("workflow.json"), &config.to_json().unwrap());
         if self.worker.is_none() {
             self.write_pod_files();
             let listen = format!("--listen={}", self.pod_address(8009));
             let arguments = [
-                "--region=here",
+                &format!("--region={REGION}"),
                 "--name=worker",
                 "--targets=targets",
                 &listen,
@@ -303,33 +320,20 @@ impl Store {
         GatewayClient::new(address, &ca.pem, None, Some(ca.issue_pem(&["staff"])))
     }
 
-    async fn grant_access(&self, workflow: &Workflow) {
-        let System::PostgreSql { erase, retain, .. } = &workflow.targets[0].system else {
-            panic!("the first target is the store");
-        };
-        let mut tables = Vec::from_iter(erase.iter().map(TableAccess::from));
-        tables.extend(retain.iter().map(|r| table_access(&r.table, false, &[])));
-        tables.push(table_access("customer", false, &["no_sale", "no_calls"]));
-        let reads = tables
-            .iter()
-            .map(|t| format!("SELECT FROM {} LIMIT 0;", t.table));
-        let reads = Vec::from_iter(reads).concat();
-        let mut access = consumers_access(tables);
-        let has_billing = workflow
-            .targets
-            .iter()
-            .any(|target| target.name == BILLING_DATABASE);
-        access[0]
-            .databases
-            .extend(has_billing.then(|| DatabaseAccess {
-                name: BILLING_DATABASE.into(),
-                role: "app".into(),
-            }));
-        request_access(&self.fixture, access);
+    async fn grant_access(&self, access: RightsAccess) {
+        let mut probes = String::new();
+        for table in &access.tables {
+            let name = &table.table;
+            probes += &format!("SELECT FROM {name} LIMIT 0;");
+            for column in &table.clear_columns {
+                probes += &format!("UPDATE {name} SET {column} = NULL WHERE false;");
+            }
+        }
+        request_access(&self.fixture, vec![access]);
         let worker = role(WORKFLOW, Role::Worker);
         let worker = conninfo(&self.fixture, self.primary(), "app", &worker, Some(&worker));
         wait_until("the worker has its privileges", async || {
-            self.source.is_some() || psql(&worker, &reads).await.is_ok()
+            self.source.is_some() || psql(&worker, &probes).await.is_ok()
         })
         .await;
     }
@@ -348,14 +352,8 @@ impl Store {
                 &format!("{day:-<32}", day = day.to_string()),
             );
         }
-        let password = Vec::from_iter(PASSWORD.bytes().map(|byte| format!("%{byte:02X}"))).concat();
-        let hosts =
-            Vec::from_iter(self.hosts().iter().map(|host| format!("{host}:{PORT}"))).join(",");
-        let url = format!(
-            "postgresql://app:{password}@{hosts}/{BILLING_DATABASE}?target_session_attrs=read-write"
-        );
         let credentials = self.path("targets").join(BILLING_DATABASE);
-        replace_file(&credentials.join("url"), &url);
+        replace_file(&credentials.join("url"), &self.billing_url());
         replace_file(&credentials.join("ca.crt"), &ca.pem);
         // The gateway authenticates its client by certificate, and never calls this API server.
         let kubeconfig = json!({

@@ -43,17 +43,31 @@ pub enum Approval {
 pub enum Link {
     NoForeignKey,
     SetNull,
+    /// Each row belongs to two customers, and is deleted with either.
+    Cascade,
+    /// The ID is half of the primary key, and another tenant has the same IDs.
+    PartOfKey,
+    /// The rule that is added later follows the customer's purchases.
+    ThroughPurchase,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     SignUp(Subject),
+    /// The first data subject signs up with the address of the second, and both keep it.
+    SignUpWithAddressOf(Subject, Subject),
+    /// The newsletter stores the data subject's address in capitals.
+    CapitalizeStoredAddress(Subject),
     /// Writes a row that belongs to both data subjects.
     Message(Subject, Subject),
     ChangeAddress(Subject),
     /// The first data subject takes the address with which the second signed up, if it is free.
     TakeAddressOf(Subject, Subject),
     Request(Kind, Subject, Given, Approval),
+    /// A spreadsheet asks for a deletion and for a copy of the data, in this order.
+    DeletionAndAccess(Subject),
+    /// A spreadsheet repeats the data subject's open deletion, with the address in capitals.
+    RepeatDeletion(Subject),
     /// Someone without an account asks for the erasure of the address with which a data subject signed up.
     GuestDeletion(Subject),
     /// The hold has the first data subject's address, and by mistake the ID of the second.
@@ -66,6 +80,8 @@ pub enum Event {
     /// A migration adds a table with a row for each customer, and no rule covers it yet.
     AddTable(Link),
     CoverTables,
+    /// Adds `spec.resolve`.
+    AddLookup,
     /// Adds an opt-out rule that matches telephone numbers.
     AddPhoneRule,
     /// Adds a database to the store, and a target for it.
@@ -90,10 +106,14 @@ impl Event {
     pub fn subjects(self) -> Vec<Subject> {
         match self {
             Self::Message(a, b)
+            | Self::SignUpWithAddressOf(a, b)
             | Self::TakeAddressOf(a, b)
             | Self::MistypedHold(a, b)
             | Self::Request(_, a, Given::AddressAndIdOf(b), _) => vec![a, b],
             Self::SignUp(a)
+            | Self::CapitalizeStoredAddress(a)
+            | Self::DeletionAndAccess(a)
+            | Self::RepeatDeletion(a)
             | Self::ChangeAddress(a)
             | Self::GuestDeletion(a)
             | Self::Request(_, a, ..)
@@ -106,7 +126,7 @@ impl Event {
 }
 
 /// Returns the history of a seed, and spare events to make up for those that turn out to be impossible.
-/// Three in ten consecutive seeds have a restore.
+/// Three in ten consecutive seeds have a restore, and every second one declares the account lookup.
 ///
 /// Each seed leaves out a random half of the less common events (swarm testing). Otherwise the most
 /// likely defect would end every history, and hide the others.
@@ -129,7 +149,7 @@ pub fn generate(seed: u64) -> (Vec<Event>, Vec<Event>) {
             (4, request(kind, Given::AddressAndId)),
             (2, Event::Review),
         ];
-        let optional: [&[(u32, Event)]; 15] = [
+        let optional: [&[(u32, Event)]; 22] = [
             &[(6, Event::Message(a, b))],
             &[(4, Event::ChangeAddress(a))],
             &[(3, Event::TakeAddressOf(a, b))],
@@ -155,11 +175,36 @@ pub fn generate(seed: u64) -> (Vec<Event>, Vec<Event>) {
             &[(1, Event::RenameTarget), (1, Event::RenameIdentifier)],
             &[(1, Event::Failover)],
             &[(1, Event::DisableBackups), (3, Event::EnableBackups)],
+            &[(2, Event::CapitalizeStoredAddress(a))],
+            &[(2, Event::SignUpWithAddressOf(subjects + 1, b))],
+            &[(1, Event::AddTable(Link::Cascade)), (1, Event::CoverTables)],
+            &[
+                (1, Event::AddTable(Link::PartOfKey)),
+                (1, Event::CoverTables),
+            ],
+            &[
+                (1, Event::AddTable(Link::ThroughPurchase)),
+                (1, Event::CoverTables),
+            ],
+            &[
+                (1, Event::DeletionAndAccess(a)),
+                (
+                    1,
+                    Event::Request(Kind::Access, a, Given::AddressAndId, Approval::Needed),
+                ),
+            ],
+            &[
+                (1, waiting(Given::AddressAndId)),
+                (3, Event::RepeatDeletion(a)),
+            ],
         ];
         let optional = (0..).zip(optional).filter(|(n, _)| enabled >> n & 1 == 1);
         let choices = Vec::from_iter(common.iter().chain(optional.flat_map(|(_, e)| e)));
         let (_, event) = choices.choose_weighted(rng, |(weight, _)| *weight).unwrap();
-        subjects += u32::from(matches!(event, Event::SignUp(_)));
+        subjects += u32::from(matches!(
+            event,
+            Event::SignUp(_) | Event::SignUpWithAddressOf(..)
+        ));
         *event
     };
     history.resize_with(EVENTS, || next_event(rng));
@@ -175,6 +220,9 @@ pub fn generate(seed: u64) -> (Vec<Event>, Vec<Event>) {
     }
     if seed % 3 == 2 {
         history.insert(rng.random_range(16..26), Event::Upgrade);
+    }
+    if seed % 2 == 1 {
+        history.insert(0, Event::AddLookup);
     }
     (
         history,

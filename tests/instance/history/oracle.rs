@@ -6,6 +6,7 @@ use std::fmt;
 
 use serde_json::Value;
 
+use super::application::ADDRESS_TABLES;
 use super::events::{Kind, Subject};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,9 +17,11 @@ pub enum ViolationKind {
     HeldRowErased,
     ErasedRowCameBack,
     RowOutlivedErasure,
+    ExportIncomplete,
     LetterUntrue,
     OptOutMissing,
     RequestRejected,
+    RequestDuplicated,
     RequestLost,
     RequestStuck,
     RestoreRefused,
@@ -64,6 +67,10 @@ pub struct Request {
     pub kind: Kind,
     /// The real requester, whatever identifiers the request has.
     pub subject: Subject,
+    /// What the client submitted.
+    pub body: Value,
+    /// For an access request that no deletion preceded, the marker of the account.
+    owed_marker: Option<String>,
     /// The gateway's latest response for the request.
     pub view: Value,
     /// The position of the event after which the request had finished.
@@ -73,14 +80,46 @@ pub struct Request {
 }
 
 impl Request {
+    pub fn new(id: String, kind: Kind, subject: Subject, body: Value) -> Self {
+        Self {
+            id,
+            kind,
+            subject,
+            body,
+            owed_marker: None,
+            view: Value::Null,
+            finished_at: None,
+            letter: None,
+        }
+    }
+
+    /// Checks the answer to an access request. One without a match has an empty export.
+    pub fn check_export(&self, rows: &[MarkedRow], export: &str) -> Result<(), Violation> {
+        let subject = self.subject;
+        for row in rows {
+            let is_exported = export.contains(&row.marker);
+            if is_exported && !row.owners.contains(&subject) {
+                let subjects = [&[subject], &*row.owners].concat();
+                return ViolationKind::BystanderExported.of(&subjects, &row.table);
+            }
+            if !is_exported && self.owed_marker.as_ref() == Some(&row.marker) {
+                return ViolationKind::ExportIncomplete.of(&[subject], &row.table);
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether the outcome states that rows of `table` remain.
     fn mentions(&self, table: &str) -> bool {
         let mut steps = self.view["steps"].as_array().into_iter().flatten();
         steps.any(|step| {
             let evidence = &step["evidence"];
-            [&step["omissions"], &evidence["retained"]]
-                .iter()
-                .any(|part| part.to_string().contains(&format!("\"{table}\"")))
+            let skips_address =
+                !evidence["sharedIdentifiers"].is_null() && ADDRESS_TABLES.contains(&table);
+            skips_address
+                || [&step["omissions"], &evidence["retained"]]
+                    .iter()
+                    .any(|part| part.to_string().contains(&format!("\"{table}\"")))
         })
     }
 }
@@ -96,6 +135,23 @@ pub struct Oracle {
 }
 
 impl Oracle {
+    /// Records an accepted request, unless the gateway has answered with an earlier one.
+    pub fn record(&mut self, mut request: Request, rows: &[MarkedRow]) {
+        if self.requests.iter().any(|earlier| earlier.id == request.id) {
+            return;
+        }
+        let subject = request.subject;
+        let is_deletion =
+            |earlier: &Request| earlier.kind == Kind::Deletion && earlier.subject == subject;
+        if request.kind == Kind::Access && !self.requests.iter().any(is_deletion) {
+            let account = rows
+                .iter()
+                .find(|row| row.table == "customer" && row.owners == [subject]);
+            request.owed_marker = account.map(|row| row.marker.clone());
+        }
+        self.requests.push(request);
+    }
+
     fn deletions<'a>(&'a self, subjects: &'a [Subject]) -> impl Iterator<Item = &'a Request> {
         self.requests.iter().filter(|request| {
             request.kind == Kind::Deletion
@@ -175,15 +231,5 @@ impl Oracle {
             return ViolationKind::BystanderReportedErased.of(&[subject], "by ID");
         }
         Ok(())
-    }
-}
-
-pub fn check_export(subject: Subject, rows: &[MarkedRow], export: &str) -> Result<(), Violation> {
-    let mut exported = rows.iter().filter(|row| export.contains(&row.marker));
-    match exported.find(|row| !row.owners.contains(&subject)) {
-        Some(row) => {
-            ViolationKind::BystanderExported.of(&[&[subject], &*row.owners].concat(), &row.table)
-        }
-        None => Ok(()),
     }
 }

@@ -2,6 +2,7 @@
 //! each event, `check` consults the oracle.
 
 mod check;
+mod requests;
 pub mod upgrade;
 
 use std::collections::BTreeMap;
@@ -12,15 +13,15 @@ use domicile::backup::restore_request::RestoreRequest;
 use domicile_test_support::gateway_client::{GatewayClient, GatewayResponse};
 use serde_json::{Value, json};
 
-use self::check::{stuck, waits_for_staff};
+use self::check::stuck;
 use super::application::{
     ACCOUNTS_SQL, Account, BILLING_DATABASE, BILLING_SCHEMA_SQL, CUSTOMERS_SQL, Data, Manifest,
     SCHEMA_SQL, change_address_sql, first_address,
 };
 use super::deployment::SOURCE_TARGET;
 use super::deployment::Store;
-use super::events::{Approval, EVENTS, Event, Given, Kind, Subject};
-use super::oracle::{Oracle, Request, Violation, ViolationKind};
+use super::events::{Approval, EVENTS, Event, Given, Kind, Link, Subject};
+use super::oracle::{Oracle, Violation, ViolationKind};
 use crate::fixture::wait_until;
 use crate::import::source::Source;
 use crate::minio::Minio;
@@ -183,9 +184,8 @@ impl Runner {
             store.fixture.import_until(ImportStage::Synchronized);
         }
         let (data, manifest) = (Data::default(), Manifest::new());
-        let workflow = manifest.to_workflow(&data, &store.address_of("app"));
         Self {
-            gateway: store.apply_workflow(workflow, 1).await,
+            gateway: store.apply_workflow(manifest.to_spec(&data), 1).await,
             store,
             minio,
             now: 0,
@@ -204,9 +204,8 @@ impl Runner {
     }
 
     async fn apply_workflow(&mut self) {
-        let address = self.store.address_of("app");
-        let workflow = self.manifest.to_workflow(&self.data, &address);
-        self.gateway = self.store.apply_workflow(workflow, self.now + 1).await;
+        let spec = self.manifest.to_spec(&self.data);
+        self.gateway = self.store.apply_workflow(spec, self.now + 1).await;
     }
 
     /// Sends a request until the gateway no longer asks to repeat it.
@@ -246,7 +245,7 @@ impl Runner {
     }
 
     fn has_uncovered_tables(&self) -> bool {
-        let mut tables = self.data.added_tables.iter();
+        let mut tables = self.data.added_tables.keys();
         tables.any(|table| !self.manifest.covered_tables.contains(table))
     }
 
@@ -254,7 +253,30 @@ impl Runner {
     async fn apply(&mut self, event: Event) -> Result<bool, Violation> {
         let accounts = Vec::from_iter(event.subjects().into_iter().map(|s| self.account(s)));
         match (event, &accounts[..]) {
-            (Event::SignUp(subject), _) => self.sign_up(subject).await,
+            (Event::SignUp(subject), _) => {
+                let sql = self.data.sign_up_sql(subject, self.now);
+                self.sign_up(subject, &sql).await;
+            }
+            // The rows under a shared address belong to both, so neither can take them elsewhere.
+            (
+                Event::ChangeAddress(subject)
+                | Event::TakeAddressOf(subject, _)
+                | Event::SignUpWithAddressOf(_, subject),
+                _,
+            ) if self.data.housemates.contains_key(&subject) => return Ok(false),
+            (Event::SignUpWithAddressOf(subject, _), [_, Some(other)]) => {
+                self.has_reused_address = true;
+                let sql = self.data.share_address_sql(subject, other, self.now);
+                self.sign_up(subject, &sql).await;
+            }
+            (Event::CapitalizeStoredAddress(_), [Some(account)]) => {
+                let sql = change_address_sql("newsletter", account, &account.email.to_uppercase());
+                self.store.sql("app", &sql).await;
+            }
+            (Event::DeletionAndAccess(_), [Some(account)]) => {
+                self.submit_deletion_and_access(account).await?;
+            }
+            (Event::RepeatDeletion(subject), _) => return self.repeat_deletion(subject).await,
             (Event::Message(..), [Some(from), Some(to)]) => {
                 let sql = self.data.message_sql(from, to, self.now);
                 self.store.sql("app", &sql).await;
@@ -339,13 +361,33 @@ impl Runner {
                 {
                 }
             }
+            Event::AddLookup if !self.manifest.has_lookup => {
+                self.manifest.has_lookup = true;
+                self.apply_workflow().await;
+            }
             _ if self.store.source.is_some() && event != Event::Failover => return Ok(false),
+            // Only the identifier's name shows that it is the ID of both tables. Without that, workers reject the rules.
+            Event::AddTable(Link::PartOfKey) if !self.manifest.former_ids.is_empty() => {
+                return Ok(false);
+            }
+            Event::RenameIdentifier
+                if self
+                    .data
+                    .added_tables
+                    .values()
+                    .any(|link| *link == Link::PartOfKey) =>
+            {
+                return Ok(false);
+            }
             Event::AddTable(link) => {
                 let sql = self.data.add_table_sql(link, &self.accounts, self.now);
                 self.store.sql("app", &sql).await;
+                if link == Link::PartOfKey {
+                    self.apply_workflow().await;
+                }
             }
             Event::CoverTables if self.has_uncovered_tables() => {
-                self.manifest.covered_tables = self.data.added_tables.clone();
+                self.manifest.covered_tables = self.data.added_tables.keys().cloned().collect();
                 self.apply_workflow().await;
             }
             Event::AddPhoneRule if !self.manifest.has_phone_rule => {
@@ -415,9 +457,8 @@ impl Runner {
         }
     }
 
-    async fn sign_up(&mut self, subject: Subject) {
-        let sql = self.data.sign_up_sql(subject, self.now);
-        self.store.sql("app", &sql).await;
+    async fn sign_up(&mut self, subject: Subject, account_sql: &str) {
+        self.store.sql("app", account_sql).await;
         self.read_accounts().await;
         let account = [self.account(subject).unwrap()];
         self.account_ids.insert(subject, account[0].id.clone());
@@ -429,6 +470,7 @@ impl Runner {
         }
     }
 
+    /// Also declares the account lookup, so that requests need only an address.
     async fn sign_up_all(&mut self, accounts: Subject) {
         for subjects in Vec::from_iter(1..=accounts).chunks(100) {
             let sql = Vec::from_iter(subjects.iter().map(|s| self.data.sign_up_sql(*s, 0)));
@@ -436,6 +478,8 @@ impl Runner {
         }
         self.read_accounts().await;
         self.now = 1;
+        self.manifest.has_lookup = true;
+        self.apply_workflow().await;
     }
 
     async fn erase_every_second_account(&mut self) -> Result<(), Violation> {
@@ -444,85 +488,6 @@ impl Runner {
                 .await?;
         }
         Ok(())
-    }
-
-    async fn submit(
-        &mut self,
-        kind: Kind,
-        account: &Account,
-        given: Given,
-        approval: Approval,
-    ) -> Result<bool, Violation> {
-        let (id, email, subject) = (&self.manifest.id, &account.email, account.subject);
-        let identifiers = match given {
-            Given::Id => json!({id: account.id}),
-            Given::Address => json!({"email": email}),
-            Given::AddressAndId => json!({"email": email, id: account.id}),
-            Given::CapitalizedAddress => json!({"email": email[..1].to_uppercase() + &email[1..]}),
-            Given::AddressAndIdOf(other) => match self.account(other) {
-                Some(other) => json!({"email": email, id: other.id}),
-                None => return Ok(false),
-            },
-            Given::FormattedPhone if !self.manifest.has_phone_rule => return Ok(false),
-            Given::FormattedPhone => json!({"phone": account.formatted_phone()}),
-        };
-        let purpose = match given {
-            Given::FormattedPhone => "marketing",
-            _ => "sale",
-        };
-        let mut body = match kind {
-            Kind::Deletion => json!({"kind": "deletion"}),
-            Kind::Access => json!({"kind": "access"}),
-            Kind::Correction => json!({"kind": "correction"}),
-            Kind::OptOut => json!({"kind": "opt-out", "purposes": [purpose]}),
-        };
-        body["identifiers"] = identifiers;
-        body["needsApproval"] = json!(approval == Approval::Needed);
-        let response = self.call("/v1/requests", Some(&body)).await;
-        if response.status != 201 {
-            return ViolationKind::RequestRejected.of(&[subject], &response.body["detail"]);
-        }
-        if kind == Kind::OptOut {
-            self.oracle.opt_outs.insert((subject, purpose));
-        }
-        self.oracle.requests.push(Request {
-            id: response.id(),
-            kind,
-            subject,
-            view: response.body,
-            finished_at: None,
-            letter: None,
-        });
-        Ok(true)
-    }
-
-    /// Returns whether any request was waiting for staff.
-    async fn review(&mut self) -> bool {
-        let waiting = self.oracle.requests.iter().filter(|r| waits_for_staff(r));
-        let waiting = Vec::from_iter(waiting.map(|r| (r.id.clone(), r.subject, r.view.clone())));
-        for (id, subject, view) in &waiting {
-            let path = |action| format!("/v1/requests/{id}/{action}");
-            if view["state"] == "in-review" {
-                self.post(&path("close"), &json!({"outcome": "done"})).await;
-            } else if view["steps"][0]["evidence"]["awaitsSelection"] == true {
-                let revealed = self.post(&path("reveal"), &json!({})).await;
-                let own_id = self.account_ids.get(subject).map(|id| json!(id));
-                let is_own = |candidate: &Value| {
-                    let mut values = candidate.as_object().unwrap().values();
-                    values.any(|value| Some(value) == own_id.as_ref())
-                };
-                let candidates = (1..).zip(revealed["candidates"].as_array().into_iter().flatten());
-                let own: Vec<u32> = candidates
-                    .filter(|(_, c)| is_own(c))
-                    .map(|(n, _)| n)
-                    .collect();
-                self.post(&path("accounts"), &json!({"accounts": own}))
-                    .await;
-            } else {
-                self.post(&path("approve"), &json!({})).await;
-            }
-        }
-        !waiting.is_empty()
     }
 
     async fn restore(&mut self, is_repeat: bool) -> Result<bool, Violation> {
@@ -542,13 +507,16 @@ impl Runner {
             if is_elsewhere { "m" } else { "n" },
             self.now
         );
-        let mut absent_tables = [&*self.undone_tables, &self.data.added_tables].concat();
-        absent_tables.retain(|table| !point.data.added_tables.contains(table));
+        let mut absent_tables = self.undone_tables.clone();
+        absent_tables.extend(self.data.added_tables.keys().cloned());
+        absent_tables.retain(|table| !point.data.added_tables.contains_key(table));
+        let mut unrelated: Vec<_> = point.data.added_tables.keys().cloned().collect();
+        unrelated.push("invoice".into());
         let request = RestoreRequest {
             store: source.store.clone(),
             into: Some(name.clone()),
             absent_tables,
-            unrelated: [&*point.data.added_tables, &["invoice".into()]].concat(),
+            unrelated,
             ..BackupFixture::restore_request(point.target)
         };
         let instances = self.store.instances();

@@ -161,12 +161,7 @@ impl FakeCluster {
         let stores = [store("main", &["us-west", "us-east"])];
         Self {
             observed: ObservedState {
-                rules_files: Default::default(),
-                workflow: Arc::new(workflow),
-                namespace_labels: BTreeMap::new(),
-                namespace_terminating: false,
                 policy: Some(policy(&["us-west", "us-east"], &["us-west", "us-east"])),
-                namespace_policy: None,
                 regions: ["eu-central", "us-east", "us-west"].map(region).into(),
                 nodes: vec![
                     node("c1", "eu-central"),
@@ -175,26 +170,10 @@ impl FakeCluster {
                 ]
                 .into(),
                 stores: stores.map(|s| (s.name_any(), Arc::new(s))).into(),
-                clusters: Default::default(),
                 store_cas: [("main".to_owned(), store_ca())].into(),
-                pods: vec![],
-                children: BTreeMap::new(),
-                ownership: Default::default(),
-                keys: None,
-                keys_unlabeled: false,
-                other_ledgers: BTreeMap::new(),
-                certificates: BTreeMap::new(),
-                secrets: BTreeMap::new(),
-                gateway_binding: None,
-                desk_binding: None,
-                cookie_keys: None,
-                proxy_secret: None,
-                url_databases: Vec::new(),
-                store_policies: BTreeMap::new(),
                 referenced_secrets: [("sessions".to_owned(), Some(["address".to_owned()].into()))]
                     .into(),
-                ledger: LedgerState::Unread,
-                scaling: None,
+                ..ObservedState::new(Arc::new(workflow))
             },
             settings: settings(),
             uid_counter: 0,

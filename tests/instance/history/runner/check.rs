@@ -9,7 +9,7 @@ use super::Runner;
 use crate::fixture::poll_until;
 use crate::history::application::BILLING_DATABASE;
 use crate::history::events::{Kind, Subject};
-use crate::history::oracle::{Request, Violation, ViolationKind, check_export};
+use crate::history::oracle::{Request, Violation, ViolationKind};
 
 /// Longer than the minute after which a worker checks its rules and its held requests again.
 const STUCK_AFTER: Duration = Duration::from_secs(90);
@@ -44,7 +44,26 @@ impl Runner {
         awaits_cutover
             || waits_for_staff(request)
             || view["waitingFor"] == "hold" && self.may_be_held(request.subject)
+            || !view["waitingFor"].is_null() && self.awaits_export(request)
             || is_blocked && self.has_uncovered_tables()
+    }
+
+    /// Returns whether the request is a deletion, and its data subject's access request is open. One with the
+    /// same address or a mistyped ID counts too.
+    fn awaits_export(&self, request: &Request) -> bool {
+        let identifiers = request.body["identifiers"].as_object().unwrap();
+        let may_be_same_person = |other: &Request| {
+            let mut values = identifiers.iter();
+            other.subject == request.subject
+                || self.has_reused_address
+                || values.any(|(name, value)| other.body["identifiers"][name] == *value)
+        };
+        request.kind == Kind::Deletion
+            && self.oracle.requests.iter().any(|other| {
+                other.kind == Kind::Access
+                    && other.finished_at.is_none()
+                    && may_be_same_person(other)
+            })
     }
 
     /// Returns whether a hold is on the data subject, or on one who shares a row or an address.
@@ -69,11 +88,13 @@ impl Runner {
         if response.status != 200 {
             return ViolationKind::RequestLost.of(&[subject], response.text);
         }
-        // The state stays `ready` until the gateway has confirmed the delivery.
+        let state = &response.body["state"];
         let was_ready = self.oracle.requests[index].view["state"] == "ready";
-        if response.body["state"] == "ready" && !was_ready {
+        if state == "ready" && !was_ready {
             let archive = self.call(&format!("{path}/archive"), None).await;
-            check_export(subject, &self.data.rows, &unzip(&archive.bytes))?;
+            self.oracle.requests[index].check_export(&self.data.rows, &unzip(&archive.bytes))?;
+        } else if state == "nobody-found" {
+            self.oracle.requests[index].check_export(&self.data.rows, "")?;
         }
         let request = &mut self.oracle.requests[index];
         request.view = response.body;
@@ -136,7 +157,10 @@ pub(super) fn waits_for_staff(request: &Request) -> bool {
     let first_step = &view["steps"][0];
     let is_resolving = first_step["operation"] == "resolve" && first_step["outcome"].is_null();
     view["state"] == "awaiting-approval" && view["waitingFor"] != "resolution"
-        || view["state"] == "in-review" && request.kind == Kind::Correction && !is_resolving
+        || view["state"] == "in-review"
+            && view["heldUp"].is_null()
+            && request.kind != Kind::OptOut
+            && !is_resolving
 }
 
 /// Returns the contents of all files in a ZIP archive.

@@ -78,14 +78,8 @@ pub async fn submit_during_upgrade(kill: Option<Kill>) -> Result<usize, Violatio
             oracle
                 .opt_outs
                 .extend((kind == Some(Kind::OptOut)).then_some((subject, "sale")));
-            oracle.requests.extend(kind.map(|kind| Request {
-                id: response.id(),
-                kind,
-                subject,
-                view: response.body,
-                finished_at: None,
-                letter: None,
-            }));
+            let request = kind.map(|kind| Request::new(response.id(), kind, subject, body));
+            oracle.requests.extend(request);
             tokio::time::sleep(SUBMISSION_INTERVAL).await;
         }
     };
