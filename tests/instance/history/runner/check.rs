@@ -93,6 +93,7 @@ impl Runner {
         if state == "ready" && !was_ready {
             let archive = self.call(&format!("{path}/archive"), None).await;
             self.oracle.requests[index].check_export(&self.data.rows, &unzip(&archive.bytes))?;
+            self.post(&format!("{path}/close"), &json!({})).await;
         } else if state == "nobody-found" {
             self.oracle.requests[index].check_export(&self.data.rows, "")?;
         }
