@@ -1,5 +1,7 @@
 //! Tests that the requests, holds and letters that a release stored remain usable after an upgrade.
 
+mod scans;
+
 use std::collections::BTreeSet;
 
 use domicile::api::names::rights::{Role, database, role};
@@ -151,7 +153,10 @@ async fn record_requests() -> String {
     fixture.submit_with_distant_deadline(&appeal).await;
     // Reading the audit log adds its entries to the hash chain.
     fixture.gateway.read_audit_log(0).await.unwrap();
+    dump_rows(&fixture).await
+}
 
+async fn dump_rows(fixture: &LedgerFixture) -> String {
     let options = [
         "--data-only",
         "--column-inserts",
@@ -302,7 +307,7 @@ async fn assert_export_can_be_delivered(fixture: &LedgerFixture) {
     assert_eq!(fixture.state(EXPORTED).await, RequestState::Closed);
 }
 
-async fn check_upgrade(version: usize, rows: &str) {
+async fn upgraded_ledger(version: usize, rows: &str) -> LedgerFixture {
     let mut fixture = LedgerFixture::at_version(version).await;
     fixture.superuser.batch_execute(rows).await.unwrap();
     let from = i32::try_from(version).unwrap();
@@ -310,7 +315,11 @@ async fn check_upgrade(version: usize, rows: &str) {
         .postgres
         .upgrade(&mut fixture.superuser, "w", from)
         .await;
-    assert_requests_continue(&mut fixture).await;
+    fixture
+}
+
+async fn check_upgrade(version: usize, rows: &str) {
+    assert_requests_continue(&mut upgraded_ledger(version, rows).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
