@@ -34,7 +34,6 @@ spec:
     requests: Review
   # Replicas are counted per cluster.
   gateway:
-    sharedAudience: false
     replicas:
       min: 1
       max: 4

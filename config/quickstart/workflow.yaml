@@ -30,7 +30,6 @@ spec:
       dataMap:
       - {table: orders, columns: [item], subjectData: None}
   gateway:
-    sharedAudience: false
     replicas:
       min: 1
       max: 1

@@ -68,7 +68,6 @@ spec:
     # Requests from registries and bulk submissions. Most of these data subjects are not your customers.
     lists: Close
   gateway:
-    sharedAudience: false
     replicas:
       min: 2
       max: 6

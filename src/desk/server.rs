@@ -54,16 +54,12 @@ pub async fn run_with(
     let workflow = &settings.workflow;
     set_process_field("namespace", &workflow.namespace);
     set_process_field("workflow", &workflow.name);
-    anyhow::ensure!(
-        args.audiences.iter().any(|a| !a.is_empty()),
-        "--audience must not be empty: the desk would accept tokens that were issued for other services"
-    );
     let sign_in = Arc::new(SignIn::new(SignInConfig {
         client,
         subject: ReviewScope {
             namespace: workflow.namespace.clone(),
             workflow: workflow.name.clone(),
-            audiences: accepted_audiences(&args.audiences, &workflow.namespace, &workflow.name),
+            audiences: accepted_audiences(&args.audiences, &workflow.namespace, &workflow.name)?,
         },
         desk: settings.desk.clone(),
         secrets_dir: args.desk.clone(),

@@ -51,8 +51,7 @@ pub struct Args {
     #[arg(
         long = "audience",
         env = "DOMICILE_GATEWAY_AUDIENCES",
-        value_delimiter = ',',
-        default_value = "domicile"
+        value_delimiter = ','
     )]
     pub audiences: Vec<String>,
     /// Reject new requests because the workflow is being deleted. Users can still close open requests.

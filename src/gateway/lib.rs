@@ -14,8 +14,7 @@
 //! - [`group_commit`]: batching of concurrent submissions into one transaction
 //! - [`settings`]: the current workflow configuration, keys and ledger client
 //! - [`api`], [`api_types`], [`problem`]: handlers, JSON bodies and error responses
-//! - [`archive`], [`archive_stream`], [`audit_log_stream`], [`delivery`]: downloads and delivery
-//!   confirmation
+//! - [`archive`], [`archive_stream`], [`audit_log_stream`], [`delivery`]: downloads
 //! - [`backlog`], [`probes`], [`metrics`]: observability
 //! - `portal_monitor`: delayed codes and dead links
 //!
@@ -113,8 +112,7 @@ pub struct Args {
     #[arg(
         long = "audience",
         env = "DOMICILE_GATEWAY_AUDIENCES",
-        value_delimiter = ',',
-        default_value = "domicile"
+        value_delimiter = ','
     )]
     pub audiences: Vec<String>,
     /// Path to the CA bundle (PEM) for verifying client certificates. If unset, client certificates are not accepted.
@@ -216,12 +214,8 @@ pub async fn run_with(
     let scope = ReviewScope {
         namespace: workflow.namespace.clone(),
         workflow: workflow.name.clone(),
-        audiences: accepted_audiences(&args.audiences, &workflow.namespace, &workflow.name),
+        audiences: accepted_audiences(&args.audiences, &workflow.namespace, &workflow.name)?,
     };
-    anyhow::ensure!(
-        args.audiences.iter().any(|a| !a.is_empty()),
-        "--audience must not be empty: the gateway would otherwise accept tokens issued for other services"
-    );
     let tokens = TokenAuthenticator::new(client, scope, metrics.clone());
     let allowed_common_names: BTreeSet<String> = args.allow_cn.iter().cloned().collect();
     let (group_commit, commit_tasks) = group_commit::GroupCommit::start(

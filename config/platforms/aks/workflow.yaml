@@ -60,8 +60,6 @@ spec:
       keys: ["session:{customerId}:*"]
   desk:
     replicas: 2
-  gateway:
-    sharedAudience: false
   workers:
     serviceAccount:
       annotations:

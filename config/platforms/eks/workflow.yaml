@@ -80,8 +80,6 @@ spec:
       keys: ["session:{customerId}:*"]
   desk:
     replicas: 2
-  gateway:
-    sharedAudience: false
   workers:
     pools:
     - {region: germany, min: 1, max: 4}

@@ -63,8 +63,6 @@ spec:
       keys: ["session:{customerId}:*"]
   desk:
     replicas: 2
-  gateway:
-    sharedAudience: false
   workers:
     pools:
     - {region: germany, min: 1, max: 4}

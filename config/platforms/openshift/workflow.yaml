@@ -65,8 +65,6 @@ spec:
       - {name: profiles, erasedBy: Tombstone, key: "customer-{customerId}"}
   desk:
     replicas: 2
-  gateway:
-    sharedAudience: false
   workers:
     serviceAccount:
       annotations:

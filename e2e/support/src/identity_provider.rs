@@ -332,7 +332,7 @@ impl ApiServer {
         let clerk = "system:serviceaccount:records:clerk";
         body["status"] = if path.ends_with("/tokenreviews") {
             let authenticated = spec["token"] == "clerk-token";
-            json!({"authenticated": authenticated, "audiences": ["domicile"], "user": {"username": clerk}})
+            json!({"authenticated": authenticated, "audiences": spec["audiences"], "user": {"username": clerk}})
         } else {
             let attributes = &spec["resourceAttributes"];
             assert_eq!(

@@ -14,18 +14,30 @@ use kube::Client;
 use kube::api::{Api, PostParams};
 
 use domicile_api::GROUP;
+use domicile_api::names::rights as names;
 
 /// The cause of a failed review. It is a static string, so that it cannot leak a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ReviewError(pub &'static str);
 
-/// Returns the workflow's own token audience, followed by the `additional` ones.
-#[must_use]
-pub fn accepted_audiences(additional: &[String], namespace: &str, workflow: &str) -> Vec<String> {
-    let own = domicile_api::names::rights::audience(namespace, workflow);
+/// Returns the workflow's own token audience, followed by the `additional` ones. Fails for an audience
+/// that other services accept too.
+pub fn accepted_audiences(
+    additional: &[String],
+    namespace: &str,
+    workflow: &str,
+) -> anyhow::Result<Vec<String>> {
+    let own = names::audience(namespace, workflow);
+    let is_shared = |audience: &String| audience.is_empty() || audience == names::SHARED_AUDIENCE;
+    anyhow::ensure!(
+        !additional.iter().any(is_shared),
+        "--audience must not be empty or {}, because other services could use their callers' tokens here: remove the flag, and \
+         issue tokens for {own}",
+        names::SHARED_AUDIENCE
+    );
     let others = additional.iter().filter(|audience| **audience != own);
-    std::iter::once(&own).chain(others).cloned().collect()
+    Ok(std::iter::once(&own).chain(others).cloned().collect())
 }
 
 /// The workflow for which access is reviewed, and the token audiences that it accepts.

@@ -167,37 +167,24 @@ fn hardened_condition(observed: &ObservedState) -> ConditionDraft {
         &workflow.namespace().unwrap_or_default(),
         &workflow.name_any(),
     );
-    if workflow.spec.gateway.shared_audience == Some(false) {
-        let flag = format!("--audience={audience}");
-        let has_flag = |pod: &Pod| {
-            let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
-            containers
-                .flat_map(|c| c.command.iter().flatten())
-                .any(|argument| *argument == flag)
-        };
-        if !observed.pods_of(&[GATEWAY, DESK]).all(has_flag) {
-            let message = "waiting for the replacement of the pods that accept the shared audience";
-            return ConditionDraft::new(
-                conditions::HARDENED,
-                false,
-                reasons::SHARED_AUDIENCE,
-                message,
-            );
-        }
-        let message = format!("only tokens with the audience {audience} are accepted");
-        return ConditionDraft::new(conditions::HARDENED, true, reasons::AS_SPECIFIED, message);
+    let flag = format!("--audience={audience}");
+    let has_flag = |pod: &Pod| {
+        let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+        containers
+            .flat_map(|c| c.command.iter().flatten())
+            .any(|argument| *argument == flag)
+    };
+    if !observed.pods_of(&[GATEWAY, DESK]).all(has_flag) {
+        let message = "waiting for the replacement of the pods that accept the shared audience";
+        return ConditionDraft::new(
+            conditions::HARDENED,
+            false,
+            reasons::SHARED_AUDIENCE,
+            message,
+        );
     }
-    let message = format!(
-        "tokens with the audience {} are accepted, so any other gateway that a client calls can use its token here: give the clients \
-         the audience {audience}, and set spec.gateway.sharedAudience to false",
-        names::SHARED_AUDIENCE
-    );
-    ConditionDraft::new(
-        conditions::HARDENED,
-        false,
-        reasons::SHARED_AUDIENCE,
-        message,
-    )
+    let message = format!("only tokens with the audience {audience} are accepted");
+    ConditionDraft::new(conditions::HARDENED, true, reasons::AS_SPECIFIED, message)
 }
 
 /// Returns the status of a workflow whose namespace is terminating while requests may be open.

@@ -66,9 +66,8 @@ fn frontend_command(input: &BuildInput<'_>, subcommand: &str) -> Vec<String> {
     if !input.validated.may_serve_exports() {
         command.push(NO_EXPORTS_FLAG.to_owned());
     }
-    if input.workflow.spec.gateway.shared_audience == Some(false) {
-        command.push(format!("--audience={}", audience(input.workflow)));
-    }
+    // The `Hardened` condition looks for this flag: pods without it may accept the shared audience.
+    command.push(format!("--audience={}", audience(input.workflow)));
     command
 }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use axum::body::Body;
 use axum::http::Request;
 use domicile::gateway::auth::cache::REFRESH_AFTER;
+use domicile::gateway::auth::review_client::accepted_audiences;
 use serde_json::{Value, json};
 
 use super::fake_api_server::ApiServerMode;
@@ -15,24 +16,24 @@ use crate::servers::TestCa;
 use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn accepts_the_shared_audience_only_until_it_is_turned_off() {
+async fn accepts_only_the_audience_of_its_workflow() {
     with_timeout(async {
         let fixture = GatewayFixture::new().await;
-        let own_only = format!(
-            "--audience=domicile.dev/records/{}",
-            super::fixture::WORKFLOW
-        );
-        for (args, shared) in [(&[][..], 201), (&[own_only.as_str()][..], 401)] {
-            let gateway = fixture.start_gateway(args).await;
-            for (token, status) in [
-                ("own-token", 201),
-                ("forms-token", shared),
-                ("foreign-token", 401),
-            ] {
-                let submission = deletion_request(&format!("{token}-{shared}"));
-                let response = gateway.client(token).submit(None, &submission).await;
-                assert_eq!(response.status, status, "{token} with {args:?}");
-            }
+        let gateway = fixture.start_gateway(&[]).await;
+        let submission = deletion_request("1");
+        for token in ["shared-token", "foreign-token"] {
+            let response = gateway.client(token).submit(None, &submission).await;
+            assert_eq!(response.status, 401, "{token}");
+            let remedy = "--audience domicile.dev/records/consumers";
+            assert!(response.text.contains(remedy), "{response:?}");
+        }
+        let response = gateway
+            .client("forms-token")
+            .submit(None, &submission)
+            .await;
+        assert_eq!(response.status, 201);
+        for audience in ["domicile", ""] {
+            assert!(accepted_audiences(&[audience.to_owned()], "records", "consumers").is_err());
         }
     })
     .await;

@@ -34,6 +34,10 @@ struct State {
     request_count: usize,
 }
 
+fn own_audience() -> String {
+    format!("domicile.dev/records/{}", super::fixture::WORKFLOW)
+}
+
 impl Default for State {
     fn default() -> Self {
         let mut state = Self {
@@ -43,9 +47,9 @@ impl Default for State {
             request_count: 0,
         };
         for (token, user) in [("forms-token", "forms"), ("portal-token", "portal")] {
-            let identity = (user.to_owned(), "domicile".to_owned());
+            let identity = (user.to_owned(), own_audience());
             state.tokens.insert(token.to_owned(), identity);
-            for verb in ["create", "get", "list", "update"] {
+            for verb in ["create", "get", "list", "update", "approve"] {
                 let grant = ["records", super::fixture::WORKFLOW, verb].map(str::to_owned);
                 let [namespace, name, verb] = grant;
                 state
@@ -54,7 +58,7 @@ impl Default for State {
             }
         }
         // A user with the same verbs, but in another namespace.
-        let identity = ("unauthorized".to_owned(), "domicile".to_owned());
+        let identity = ("unauthorized".to_owned(), own_audience());
         state
             .tokens
             .insert("unauthorized-token".to_owned(), identity);
@@ -70,13 +74,13 @@ impl Default for State {
             state.grants.insert((user, namespace, name, verb));
         }
         // A read-only user.
-        let identity = ("reader".to_owned(), "domicile".to_owned());
+        let identity = ("reader".to_owned(), own_audience());
         state.tokens.insert("reader-token".to_owned(), identity);
         let grant = ["reader", "records", super::fixture::WORKFLOW, "get"].map(str::to_owned);
         let [user, namespace, name, verb] = grant;
         state.grants.insert((user, namespace, name, verb));
         // A user who may read requests and download exports.
-        let identity = ("officer".to_owned(), "domicile".to_owned());
+        let identity = ("officer".to_owned(), own_audience());
         state.tokens.insert("officer-token".to_owned(), identity);
         for verb in ["get", "fetch"] {
             let grant = ["officer", "records", super::fixture::WORKFLOW, verb].map(str::to_owned);
@@ -86,14 +90,11 @@ impl Default for State {
         // A token whose audience is the API server instead of the gateway.
         let identity = ("forms".to_owned(), "kubernetes".to_owned());
         state.tokens.insert("api-server-token".to_owned(), identity);
-        for (token, workflow) in [
-            ("own-token", super::fixture::WORKFLOW),
-            ("foreign-token", "other"),
+        for (token, audience) in [
+            ("shared-token", "domicile"),
+            ("foreign-token", "domicile.dev/records/other"),
         ] {
-            let identity = (
-                "forms".to_owned(),
-                format!("domicile.dev/records/{workflow}"),
-            );
+            let identity = ("forms".to_owned(), audience.to_owned());
             state.tokens.insert(token.to_owned(), identity);
         }
         state
@@ -108,10 +109,9 @@ impl FakeApiServer {
     /// Grants verbs on the workflow's requests to a user whose token is `USER-token`.
     pub fn grant(&self, user: &str, verbs: &[&str]) {
         let mut state = self.state.lock().unwrap();
-        state.tokens.insert(
-            format!("{user}-token"),
-            (user.to_owned(), "domicile".to_owned()),
-        );
+        state
+            .tokens
+            .insert(format!("{user}-token"), (user.to_owned(), own_audience()));
         for verb in verbs {
             state.grants.insert(
                 [user, "records", super::fixture::WORKFLOW, verb]

@@ -69,8 +69,8 @@ async fn resolve_service(
 }
 
 impl GatewayEndpoint {
-    /// Returns the endpoint of a workflow's gateway. Creates a `front-desk` ServiceAccount with
-    /// full access to the workflow's requests, and waits until the gateway accepts its token.
+    /// Returns the endpoint of a workflow's gateway. Creates a `front-desk` ServiceAccount that
+    /// may submit and manage the workflow's requests, and waits until the gateway accepts its token.
     pub async fn for_workflow(scope: &TestNamespace, workflow: &str) -> Result<Self> {
         let namespace = &scope.namespace;
         // Each workflow in the namespace has its own Role.
@@ -91,7 +91,7 @@ impl GatewayEndpoint {
         }
         let request = TokenRequest {
             spec: Some(TokenRequestSpec {
-                audiences: Some(vec!["domicile".into()]),
+                audiences: Some(vec![format!("domicile.dev/{namespace}/{workflow}")]),
                 expiration_seconds: Some(24 * 3600),
                 ..TokenRequestSpec::default()
             }),

@@ -123,27 +123,24 @@ fn owner_may_write_the_journal_only_while_a_url_names_the_store() {
 }
 
 #[test]
-fn shared_audience_is_reported_until_it_is_turned_off() {
+fn workflow_is_hardened_unless_a_pod_accepts_the_shared_audience() {
     let mut cluster = cluster_with_desk(&desk_spec());
-    let count_flags = |cluster: &FakeCluster| {
-        let objects = cluster
-            .observed
-            .children
-            .values()
-            .map(|o| o.data.to_string());
-        objects
-            .filter(|text| text.contains("--audience=domicile.dev/ns/consumers"))
-            .count()
-    };
+    assert_eq!(cluster.condition(conditions::HARDENED).0, "True");
+
+    for pod in &mut cluster.observed.pods {
+        let command = pod.spec.as_mut().unwrap().containers[0].command.as_mut();
+        command
+            .unwrap()
+            .retain(|flag| !flag.starts_with("--audience"));
+    }
+    cluster.settle();
     assert_eq!(
         cluster.condition(conditions::HARDENED).1,
         reasons::SHARED_AUDIENCE
     );
-    assert_eq!(count_flags(&cluster), 0);
-    cluster.update_workflow(|w| w.spec.gateway.shared_audience = Some(false));
-    cluster.settle();
-    assert_eq!(count_flags(&cluster), 2, "the gateway and the desk");
-    assert_eq!(cluster.condition(conditions::HARDENED).0, "False");
+
+    let stored = serde_json::from_value(json!({"sharedAudience": true})).unwrap();
+    cluster.update_workflow(|w| w.spec.gateway = stored);
     cluster.observed.pods.clear();
     cluster.settle();
     assert_eq!(cluster.condition(conditions::HARDENED).0, "True");

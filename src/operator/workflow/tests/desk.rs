@@ -84,7 +84,7 @@ fn creates_and_removes_desk_with_spec() {
     }
     assert_eq!(
         pod["containers"][0]["command"],
-        json!(["/domicile", "desk"])
+        json!(["/domicile", "desk", "--audience=domicile.dev/ns/consumers"])
     );
     let desk_config = child(&cluster, ChildKind::ConfigMap, names::desk("consumers"));
     let desk_config: Value =
