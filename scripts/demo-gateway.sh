@@ -20,10 +20,10 @@ stop_forwarding() {
   forwards=()
 }
 
-# Prepares `desk` to authenticate as front-desk, a ServiceAccount with only the domicile-requests role.
+# Prepares `desk` to authenticate as the ServiceAccount front-desk, to which the samples give the role domicile-requests.
 connect_to_gateway() {
   local token
-  token=$(kubectl create token front-desk --namespace records --audience "${audience:-domicile.dev/records/consumers}")
+  token=$(kubectl create token front-desk --namespace records --audience domicile.dev/records/consumers)
   kubectl get configmap consumers-gateway-ca --namespace records -o jsonpath='{.data.ca\.crt}' >"$work/ca.crt"
   forward consumers-gateway 8443
   port=$forwarded
@@ -48,9 +48,12 @@ await_field() { # REQUEST FIELD VALUE
 }
 await_state() { await_field "$1" state "$2"; }
 
-# Creates a ServiceAccount that is bound to a ClusterRole in the namespace records.
+# Binds a ServiceAccount to a ClusterRole in the namespace records.
+grant_role() { # ACCOUNT ROLE
+  kubectl create rolebinding "$1-$2" --clusterrole "$2" --serviceaccount "records:$1" --namespace records \
+    --dry-run=client --output yaml | kubectl apply -f - >/dev/null
+}
 create_account() { # NAME ROLE
   kubectl create serviceaccount "$1" --namespace records --dry-run=client --output yaml | kubectl apply -f - >/dev/null
-  kubectl create rolebinding "$1" --clusterrole "$2" --serviceaccount "records:$1" --namespace records \
-    --dry-run=client --output yaml | kubectl apply -f - >/dev/null
+  grant_role "$1" "$2"
 }

@@ -98,6 +98,8 @@ kept() {
   [[ -z $search ]] || printf ', %d documents' "$(index GET /customers/_count | sed 's/^{"count":\([0-9]*\).*/\1/')"
 }
 
+# The demo also counts the open requests.
+grant_role front-desk domicile-casework
 connect_to_gateway
 say
 say "Before the erasure, the other systems hold: $(kept)"

@@ -111,8 +111,7 @@ rbac:
   # Create the operator's RBAC roles and role bindings.
   create: true
   # Create ClusterRoles for users (see docs/reference/rbac.md). `domicile-view`, `domicile-edit` and `domicile-drills` are aggregated into the
-  # built-in `view`, `edit` and `admin` roles. You bind the others yourself: `domicile-requests`, `domicile-archives`, `domicile-lookups`,
-  # `domicile-portal`, `domicile-desk`, `domicile-desk-lead`, `domicile-auditor`, `domicile-status` and `domicile-policies-view`.
+  # built-in `view`, `edit` and `admin` roles. You bind the others yourself.
   userRoles: true
 
 flowControl:

@@ -51,9 +51,8 @@ rules:
   resources: [privacydatastores]
   verbs: [get, list]
 ---
-# For applications and users that submit, read, withdraw and approve privacy requests through a workflow's gateway. This role is not bound
-# by default, because an erasure cannot be undone. Bind it in the workflow's namespace. To limit access to one workflow, create your own
-# Role with resourceNames.
+# For web forms and other applications that submit privacy requests through a workflow's gateway. This role is not bound by default, because
+# an erasure cannot be undone. Bind it in the workflow's namespace. To limit access to one workflow, create your own Role with resourceNames.
 #   kubectl -n records create rolebinding website-requests --clusterrole=domicile-requests --serviceaccount=web:website
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -63,11 +62,42 @@ metadata:
     app.kubernetes.io/name: domicile
     app.kubernetes.io/component: user-roles
 rules:
-# A virtual subresource that the gateway checks with SubjectAccessReviews. create submits a request, get reads one, list lists and counts
-# requests, and update withdraws, approves or extends one.
+# A virtual subresource that the gateway checks with SubjectAccessReviews. create submits a request, and get reads one by its ID. Without
+# list, a client knows only the IDs of its own submissions.
 - apiGroups: [domicile.dev]
   resources: [rightsworkflows/requests]
-  verbs: [create, get, list, update]
+  verbs: [create, get]
+---
+# For back-office applications, such as a ticketing system, that act on the requests of all clients. Bind it in the workflow's namespace:
+#   kubectl -n records create rolebinding tickets-casework --clusterrole=domicile-casework --serviceaccount=support:tickets
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: domicile-casework
+  labels:
+    app.kubernetes.io/name: domicile
+    app.kubernetes.io/component: user-roles
+rules:
+# list lists and counts requests. update withdraws, extends or closes one, completes manual tasks, and records opt-ins and bounces.
+- apiGroups: [domicile.dev]
+  resources: [rightsworkflows/requests]
+  verbs: [list, get, update]
+---
+# For applications that verify the identity of data subjects. Its holder counts as the second person of two-person approval. Bind it in the
+# workflow's namespace:
+#   kubectl -n records create rolebinding verifier-approvals --clusterrole=domicile-approvals --serviceaccount=web:verifier
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: domicile-approvals
+  labels:
+    app.kubernetes.io/name: domicile
+    app.kubernetes.io/component: user-roles
+rules:
+# approve approves or denies a request, selects its accounts, and records exceptions.
+- apiGroups: [domicile.dev]
+  resources: [rightsworkflows/requests]
+  verbs: [get, approve]
 ---
 # For users who download the exports of access requests and deliver them to data subjects. This role is separate from domicile-requests,
 # because a client that submits requests does not need to read personal data. Bind it in the workflow's namespace:
@@ -80,7 +110,7 @@ metadata:
     app.kubernetes.io/name: domicile
     app.kubernetes.io/component: user-roles
 rules:
-# A virtual subresource that the gateway checks with SubjectAccessReviews. fetch downloads an export.
+# A virtual subresource that the gateway checks with SubjectAccessReviews. fetch downloads an export and confirms its receipt.
 - apiGroups: [domicile.dev]
   resources: [rightsworkflows/requests]
   verbs: [get, fetch]

@@ -80,7 +80,7 @@ pub struct ImportArgs {
     /// Name of the RightsWorkflow.
     #[arg(short, long)]
     pub workflow: String,
-    /// ServiceAccount to submit the requests as. It must be bound to the role domicile-desk or domicile-requests.
+    /// ServiceAccount to submit the requests as. It needs the verb create, which the role domicile-desk grants.
     #[arg(long = "as-account", value_name = "NAME", default_value = FRONT_DESK)]
     pub account: String,
     /// Submit the requests without asking for confirmation.

@@ -94,7 +94,7 @@ pub struct NoDeskServer {}
 /// Options of the local proxy for the desk.
 #[derive(Clone, Debug, clap::Args)]
 pub struct DeskArgs {
-    /// ServiceAccount to authenticate to the desk as. It must be bound to the role domicile-desk or domicile-requests.
+    /// ServiceAccount to authenticate to the desk as. It must be bound to the role domicile-desk or domicile-desk-lead.
     #[arg(long = "as-account", value_name = "NAME", default_value = FRONT_DESK)]
     pub account: String,
     /// Local port to listen on. 0 selects a free port.

@@ -1,7 +1,7 @@
 //! Authenticates and authorizes the callers of the gateway (the HTTPS API for privacy requests).
 //!
 //! A caller is either a service integration or staff. Staff are users who may see data subjects'
-//! identifiers in the desk. They need additional RBAC verbs for some actions.
+//! identifiers in the desk. Their submissions are audited and subject to two-person approval.
 //!
 //! A caller presents either a bearer token or a client certificate. The Kubernetes API server
 //! verifies tokens. The command line lists the accepted CA and common names of certificates. Access
@@ -37,10 +37,10 @@ pub enum Verb {
     Get,
     /// List and count requests.
     List,
-    /// Act on a request, for example withdraw, approve or extend it.
+    /// Act on a request, for example withdraw or extend it.
     Update,
-    /// Download an export. This is a separate verb because users who manage requests do not need to
-    /// see the exported data.
+    /// Download an export, and record it as delivered. This is a separate verb because users who
+    /// manage requests do not need to see the exported data.
     Fetch,
     /// Ask whether a data subject has opted out or was erased, which reveals who made a request.
     Lookup,
@@ -48,7 +48,7 @@ pub enum Verb {
     Audit,
     /// See a data subject's identifiers and a request's notes. A caller with this verb is staff.
     Identify,
-    /// Approve and refuse. Only staff need it.
+    /// Approve and refuse requests, select accounts and record exceptions.
     Approve,
     /// Place, read and release legal holds.
     Hold,
@@ -74,6 +74,22 @@ impl Verb {
             Verb::Portal => "portal",
         }
     }
+
+    /// Returns the narrowest of the chart's ClusterRoles that grants the verb.
+    #[must_use]
+    pub fn role(self) -> &'static str {
+        match self {
+            Verb::Create | Verb::Get => "domicile-requests",
+            Verb::List | Verb::Update => "domicile-casework",
+            Verb::Fetch => "domicile-archives",
+            Verb::Lookup => "domicile-lookups",
+            Verb::Audit => "domicile-auditor",
+            Verb::Identify => "domicile-desk",
+            Verb::Approve => "domicile-approvals",
+            Verb::Hold => "domicile-desk-lead",
+            Verb::Portal => "domicile-portal",
+        }
+    }
 }
 
 /// An authenticated caller: a Kubernetes user, or the holder of a client certificate.
@@ -82,18 +98,15 @@ pub struct Caller {
     /// The name in the audit log.
     pub name: Arc<str>,
     /// Set if the caller is staff, that is, has the verb `identify`. Determined only when the verb
-    /// `create` or `update` is authorized, because only those calls have extra checks for staff.
+    /// `create` is authorized, because only submissions treat staff differently.
     pub staff: Option<StaffPermissions>,
 }
 
-/// Which of the additional RBAC verbs a staff member has. The desk requires the same verbs. A
-/// service integration needs only `update` for these actions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The verbs of a staff member that affect their submissions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StaffPermissions {
     /// Has the verb `approve`: may approve and refuse requests.
-    approve: bool,
-    /// Has the verb `fetch`: may record an export as delivered.
-    fetch: bool,
+    pub approve: bool,
 }
 
 impl Caller {
@@ -105,41 +118,6 @@ impl Caller {
             staff: None,
         }
     }
-
-    /// Checks that the caller may approve and refuse requests. Returns 403 for staff without the
-    /// verb `approve`.
-    pub fn authorize_decision(&self) -> Result<(), Problem> {
-        match self.staff {
-            Some(staff) if !staff.approve => Err(missing_staff_verb(
-                Verb::Approve,
-                "approve or refuse a request",
-            )),
-            _ => Ok(()),
-        }
-    }
-
-    /// Checks that the caller may record an export as delivered, which deletes it. Returns 403 for
-    /// staff without the verb `fetch`.
-    pub fn authorize_delivery(&self) -> Result<(), Problem> {
-        match self.staff {
-            Some(staff) if !staff.fetch => Err(missing_staff_verb(
-                Verb::Fetch,
-                "close a request whose export is ready",
-            )),
-            _ => Ok(()),
-        }
-    }
-}
-
-fn missing_staff_verb(verb: Verb, action: &str) -> Problem {
-    let verb = verb.name();
-    Problem::new(
-        ProblemKind::Forbidden,
-        format!(
-            "permission denied: to {action}, a staff member needs the RBAC verb `{verb}` on rightsworkflows/requests, which the \
-             ClusterRole domicile-desk-lead grants. This check applies to every user who has the verb `identify`"
-        ),
-    )
 }
 
 impl fmt::Debug for Caller {

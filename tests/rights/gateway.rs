@@ -3,7 +3,7 @@
 mod appeals;
 mod auth;
 mod casework;
-mod exports;
+pub mod exports;
 mod extensions;
 mod failover;
 mod fake_api_server;
@@ -16,6 +16,7 @@ mod legal_holds;
 mod load;
 mod opt_outs;
 mod resolution;
+mod roles;
 mod spreadsheet;
 mod staff;
 

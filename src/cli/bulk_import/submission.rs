@@ -18,6 +18,8 @@ use domicile_gateway::api::MAX_BULK_REQUESTS;
 use domicile_spreadsheet::requests::ImportedRequest;
 use domicile_spreadsheet::results::{AWAITING_APPROVAL, RowOutcome, SubmissionOutcomes};
 
+/// An import is audited and subject to two-person approval, whichever role its account has.
+pub const BULK_PATH: &str = "/v1/requests/bulk?staff=true";
 /// Maximum size of a batch. The gateway accepts bodies of up to 4 MiB.
 const MAX_BATCH_BYTES: usize = 3 << 20;
 /// How long a batch is retried while the gateway is unreachable or overloaded.
@@ -220,7 +222,7 @@ impl<O: AsyncFn() -> anyhow::Result<GatewaySession>> ReconnectingSession<O> {
             Some((session, opened)) if opened.elapsed() < SESSION_REFRESH_AGE => (session, opened),
             _ => ((self.open)().await?, Instant::now()),
         };
-        let response = session.0.post("/v1/requests/bulk", body).await?;
+        let response = session.0.post(BULK_PATH, body).await?;
         // Cache the session only after a success, because a failure may mean that its pod has
         // terminated.
         *cached = Some(session);

@@ -34,8 +34,9 @@ async fn admit_action(
     gateway: &SharedGateway,
     id: &str,
     request: HttpRequest,
+    verb: Verb,
 ) -> Result<(Caller, Uuid), Problem> {
-    let caller = gateway.admit(&request, Verb::Update).await?;
+    let caller = gateway.admit(&request, verb).await?;
     RequestLimiter::reject_large_body(&request)?;
     Ok((caller, parse_request_id(id)?))
 }
@@ -66,7 +67,7 @@ pub async fn withdraw(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> ActionResponse {
-    let (caller, id) = admit_action(&gateway, &id, request).await?;
+    let (caller, id) = admit_action(&gateway, &id, request, Verb::Update).await?;
     let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Withdraw).await?;
     action_response(
         &gateway,
@@ -80,7 +81,7 @@ pub async fn withdraw(
 /// Approve a request.
 ///
 /// Confirms that the data subject's identity is verified, and starts processing a request that awaits approval (see `needsApproval`).
-/// Repeating the call has no further effect. Staff need the RBAC verb `approve`. If the workflow enforces the two-person rule, they cannot
+/// Repeating the call has no further effect. Requires the RBAC verb `approve`. If the workflow enforces the two-person rule, staff cannot
 /// approve a request that they submitted themselves.
 #[utoipa::path(
     post, path = "/v1/requests/{id}/approve", tag = "requests", operation_id = "approveRequest",
@@ -98,8 +99,7 @@ pub async fn approve(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> ActionResponse {
-    let (caller, id) = admit_action(&gateway, &id, request).await?;
-    caller.authorize_decision()?;
+    let (caller, id) = admit_action(&gateway, &id, request, Verb::Approve).await?;
     let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Approve).await?;
     if action_outcome == ActionOutcome::Applied {
         gateway.settings.notify_workers();
@@ -139,7 +139,7 @@ pub async fn retry(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> ActionResponse {
-    let (caller, id) = admit_action(&gateway, &id, request).await?;
+    let (caller, id) = admit_action(&gateway, &id, request, Verb::Update).await?;
     let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Retry).await?;
     if action_outcome == ActionOutcome::Applied {
         gateway.settings.notify_workers();
@@ -158,8 +158,10 @@ pub async fn retry(
 ///   the workflow, or list the omissions in its `spec.acceptedOmissions`.
 /// - A correction or opt-out in review: records that you carried out or refused the request. Specify the outcome in the body. Other kinds
 ///   of request need no body.
-/// - A request in state `ready`: confirms that the data subject has the export, although the gateway did not register a complete
-///   download. The archive is deleted.
+/// - A request in state `ready`: confirms that you have saved the export, or that the data subject has it. The archive is deleted.
+///
+/// Closing a `ready` request requires the RBAC verb `fetch`, and closing any other requires `update`. The outcome `refused` also requires
+/// `approve`.
 #[utoipa::path(
     post, path = "/v1/requests/{id}/close", tag = "requests", operation_id = "closeRequest",
     params(("id" = Uuid, Path, description = "The request ID")),
@@ -178,10 +180,33 @@ pub async fn close(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> ActionResponse {
-    let caller = gateway.admit(&request, Verb::Update).await?;
+    // The verb depends on the request's state, which a caller with neither verb must not learn.
+    let caller = match gateway.admit(&request, Verb::Update).await {
+        Err(denial) if denial.kind == ProblemKind::Forbidden => gateway
+            .admit(&request, Verb::Fetch)
+            .await
+            .map_err(|other| {
+                if other.kind == denial.kind {
+                    denial
+                } else {
+                    other
+                }
+            })?,
+        result => result?,
+    };
     let id = parse_request_id(&id)?;
     let view = get_request(&gateway, id).await?;
     record_request_id(id);
+    if view.state == RequestState::Ready {
+        gateway.authorize(&request, Verb::Fetch).await?;
+    } else if !view.state.is_terminal() {
+        gateway.authorize(&request, Verb::Update).await?;
+    }
+    // Checked now, because reading the body consumes the credentials.
+    let permission_to_refuse = match view.kind.is_manual() {
+        true => gateway.authorize(&request, Verb::Approve).await.map(drop),
+        false => Ok(()),
+    };
     let outcome = if !view.kind.is_manual() {
         RequestLimiter::reject_large_body(&request)?;
         None
@@ -192,10 +217,7 @@ pub async fn close(
         Some(parse_conclusion(body)?)
     };
     if outcome == Some("refused") {
-        caller.authorize_decision()?;
-    }
-    if view.state == RequestState::Ready {
-        caller.authorize_delivery()?;
+        permission_to_refuse?;
     }
     let contradicts_steps = outcome.is_some_and(|outcome| outcome != "done")
         && view.state == RequestState::InReview
@@ -204,8 +226,11 @@ pub async fn close(
         && view.state == RequestState::InReview
         && view.resolution().selected_accounts > 0;
     let outcome = outcome.map(str::to_owned);
-    let action_outcome =
-        apply_action(&gateway, id, &caller, &RequestAction::Close { outcome }).await?;
+    let action_outcome = match view.state {
+        // It may have become ready since, and the caller was not authorized for that.
+        RequestState::Open => ActionOutcome::TooLate,
+        _ => apply_action(&gateway, id, &caller, &RequestAction::Close { outcome }).await?,
+    };
     let blocker =
         api_types::omission_blocker(&view).filter(|_| view.state == RequestState::InReview);
     let conflict_detail = match &blocker {
@@ -251,7 +276,7 @@ pub async fn supersede(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> ActionResponse {
-    let (caller, id) = admit_action(&gateway, &id, request).await?;
+    let (caller, id) = admit_action(&gateway, &id, request, Verb::Update).await?;
     let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Supersede).await?;
     let conflict_detail = "none of its steps is failing because of a missing identifier. Check the steps with GET /v1/requests/{id}";
     action_response(&gateway, id, action_outcome, conflict_detail).await
@@ -277,7 +302,7 @@ pub async fn record_response(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> ActionResponse {
-    let (caller, id) = admit_action(&gateway, &id, request).await?;
+    let (caller, id) = admit_action(&gateway, &id, request, Verb::Update).await?;
     let action_outcome = if get_request(&gateway, id).await?.state.is_terminal() {
         let letter = Letter::Answer;
         apply_action(&gateway, id, &caller, &RequestAction::Letter { letter }).await?

@@ -23,7 +23,7 @@ use domicile_requests::actions::{Refusal, RefusalReason, RequestAction, is_legal
 ///
 /// Use this when, for example, the data subject's identity cannot be verified. The request finishes, and its notes are kept for
 /// 180 days. You must tell the data subject the reason. A request cannot be refused once it has finished or erasure has
-/// started. Repeating the call has no further effect. Staff need the RBAC verb `approve`.
+/// started. Repeating the call has no further effect. Requires the RBAC verb `approve`.
 #[utoipa::path(
     post, path = "/v1/requests/{id}/refuse", tag = "requests", operation_id = "refuseRequest",
     params(("id" = Uuid, Path, description = "The request ID")),
@@ -44,8 +44,7 @@ pub async fn refuse(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<api_types::Request>, Problem> {
-    let caller = gateway.admit(&request, Verb::Update).await?;
-    caller.authorize_decision()?;
+    let caller = gateway.admit(&request, Verb::Approve).await?;
     let id = parse_request_id(&id)?;
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let (mut refusal, explanation) = parse_refusal(body)?;

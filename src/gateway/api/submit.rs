@@ -6,7 +6,7 @@
 //! requires a different user to approve the request.
 
 use axum::Json;
-use axum::extract::{Request as HttpRequest, State};
+use axum::extract::{Query, Request as HttpRequest, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use serde_json::Value;
@@ -36,6 +36,13 @@ pub const MAX_BULK_REQUESTS: usize = 1000;
 /// A queued bulk submission with less time left is rejected, because a timeout during its commit
 /// would leave the outcome unknown.
 const MIN_BULK_COMMIT_TIME: Duration = Duration::from_secs(5);
+
+/// The query parameters of a bulk submission.
+#[derive(serde::Deserialize)]
+struct BulkParams {
+    #[serde(default)]
+    staff: bool,
+}
 
 /// A validated and encrypted submission that is not stored yet, with its metric labels.
 struct PendingSubmission {
@@ -235,6 +242,8 @@ pub(super) fn response_with_location(status: StatusCode, request: api_types::Req
 /// from being accepted.
 #[utoipa::path(
     post, path = "/v1/requests/bulk", tag = "requests", operation_id = "fileRequests",
+    params(("staff" = Option<bool>, Query, description = "Whether staff entered the requests, as for a spreadsheet import. They are then \
+        audited and subject to two-person approval, even if the caller lacks the RBAC verb `identify`")),
     request_body = api_types::Bulk,
     responses(
         (status = 200, description = "One result per request. A result with status 201 means that the request is durably stored", body = BulkResult),
@@ -252,7 +261,15 @@ pub async fn submit_bulk(
     request: HttpRequest,
 ) -> Result<Json<BulkResult>, Problem> {
     let started_at = Instant::now();
-    let caller = gateway.admit_submission(&request).await?;
+    let mut caller = gateway.admit_submission(&request).await?;
+    let params = Query::<BulkParams>::try_from_uri(request.uri()).map_err(|_| {
+        let detail = "the staff parameter must be true or false";
+        Problem::new(ProblemKind::MalformedRequest, detail)
+    })?;
+    // This needs no permission, because it only adds controls.
+    if params.staff {
+        caller.staff.get_or_insert_default();
+    }
     let (body, body_permit) = gateway
         .limiter
         .read_json(request, MAX_BULK_BODY_BYTES)

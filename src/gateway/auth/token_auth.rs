@@ -121,19 +121,21 @@ impl TokenAuthenticator {
             Some(AccessDecision::Denied(_)) => Err(Problem::new(
                 ProblemKind::Forbidden,
                 format!(
-                    "permission denied: the token's user needs an RBAC role with verb {verb} on rightsworkflows/requests (API group \
-                     {GROUP}) for workflow {} in namespace {}",
+                    "permission denied: the token's user needs the verb {verb} on rightsworkflows/requests (API group {GROUP}) for \
+                     workflow {} in namespace {}: bind it to the ClusterRole {role} there",
                     scope.workflow,
                     scope.namespace,
                     verb = verb.name(),
+                    role = verb.role(),
                 ),
             )),
             Some(AccessDecision::Unauthenticated) => Err(Problem::new(
                 ProblemKind::Unauthenticated,
                 format!(
-                    "the Kubernetes API server rejected the token because it is invalid, has expired or was not issued for audience \
-                     {}: request a new token for that audience",
-                    scope.audiences.join(" or ")
+                    "the Kubernetes API server rejected the token because it is invalid, has expired or was issued for another \
+                     audience: run `kubectl create token ACCOUNT --audience {audience}`, or set that audience in the pod's projected \
+                     token volume",
+                    audience = names::audience(&scope.namespace, &scope.workflow),
                 ),
             )),
             None => Err(Problem::retryable(
@@ -175,8 +177,8 @@ impl Reviewer {
         }
     }
 
-    /// Authenticates the token and checks `verb`. For `create` and `update`, also determines
-    /// whether the user is staff (has the verb `identify`) and which additional verbs the user has.
+    /// Authenticates the token and checks `verb`. For `create`, also determines whether the user is
+    /// staff.
     async fn review(
         &self,
         token: &str,
@@ -205,10 +207,9 @@ impl Reviewer {
         }
         // Cached together with the verb, so that an API server outage cannot make staff pass for a
         // service integration.
-        if matches!(verb, Verb::Create | Verb::Update) && is_allowed(Verb::Identify).await? {
-            let (approve, fetch) =
-                tokio::try_join!(is_allowed(Verb::Approve), is_allowed(Verb::Fetch))?;
-            caller.staff = Some(StaffPermissions { approve, fetch });
+        if verb == Verb::Create && is_allowed(Verb::Identify).await? {
+            let approve = is_allowed(Verb::Approve).await?;
+            caller.staff = Some(StaffPermissions { approve });
         }
         Ok(AccessDecision::Allowed(caller))
     }

@@ -110,6 +110,7 @@ impl Scenario {
         fixture
             .kube
             .grant("lead", &["get", "update", "identify", "approve"]);
+        fixture.kube.grant("clerk", &["get", "update"]);
         let gateway = fixture.start_gateway(&[]).await;
         Self {
             workers: Vec::new(),
@@ -225,9 +226,9 @@ impl Scenario {
         let path = |case: Case, suffix: &str| {
             format!("/v1/requests/{}{suffix}", requests[case as usize].1)
         };
-        let (mut lead, mut forms) = (
+        let (mut lead, mut clerk) = (
             self.gateway.client("lead-token"),
-            self.gateway.client("forms-token"),
+            self.gateway.client("clerk-token"),
         );
         let revealed = lead
             .post(&path(Case::Shared, "/reveal"), &json!({}))
@@ -241,7 +242,7 @@ impl Scenario {
         assert!(candidates.iter().all(|c| c["email"].is_string()));
         let selection = path(Case::Shared, "/accounts");
         assert_eq!(
-            forms
+            clerk
                 .post(&selection, &json!({"accounts": [1]}))
                 .await
                 .status,
@@ -254,7 +255,7 @@ impl Scenario {
         ] {
             assert_eq!(lead.post(&selection, &body).await.status, 422, "{body}");
         }
-        let guest = forms.get(&path(Case::Guest, "")).await;
+        let guest = clerk.get(&path(Case::Guest, "")).await;
         assert!(
             guest.body["state"] == "closed" && guest.text.contains("\"unresolved\""),
             "{}",

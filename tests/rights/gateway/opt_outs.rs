@@ -85,7 +85,7 @@ async fn start_fixture() -> GatewayFixture {
     let fixture = GatewayFixture::new().await;
     fixture
         .kube
-        .grant("website", &["create", "get", "update", "lookup"]);
+        .grant("website", &["create", "get", "update", "approve", "lookup"]);
     fixture
 }
 

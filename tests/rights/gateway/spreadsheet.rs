@@ -25,7 +25,7 @@ pub(super) async fn submit_spreadsheet(
     let client = Mutex::new(client);
     let deliver_response = AtomicBool::new(!drop_first_response);
     let send = async |body: &Value| {
-        let response = client.lock().await.post("/v1/requests/bulk", body).await;
+        let response = client.lock().await.post(submission::BULK_PATH, body).await;
         anyhow::ensure!(
             deliver_response.swap(true, Ordering::Relaxed),
             "the connection broke"

@@ -70,7 +70,7 @@ async fn audit_log(fixture: &GatewayFixture, id: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn spreadsheet_from_clerk_is_audited_and_waits_for_approval() {
+async fn spreadsheet_from_any_account_is_audited_and_waits_for_approval() {
     with_timeout(async {
         let fixture = GatewayFixture::new().await;
         let gateway = start_gateway(&fixture, &[RequestKind::Deletion]).await;
@@ -92,7 +92,7 @@ async fn spreadsheet_from_clerk_is_audited_and_waits_for_approval() {
         );
         let sheet = parse_spreadsheet(csv.as_bytes(), &ImportSettings::default(), &facts).unwrap();
         let first =
-            spreadsheet::submit_spreadsheet(&sheet, gateway.client("clerk-token"), &facts, false)
+            spreadsheet::submit_spreadsheet(&sheet, gateway.client("forms-token"), &facts, false)
                 .await;
         let outcome = first.outcomes.values().next().unwrap();
         assert_eq!(
@@ -100,7 +100,7 @@ async fn spreadsheet_from_clerk_is_audited_and_waits_for_approval() {
             ("filed", AWAITING_APPROVAL)
         );
         let repeated =
-            spreadsheet::submit_spreadsheet(&sheet, gateway.client("clerk-token"), &facts, false)
+            spreadsheet::submit_spreadsheet(&sheet, gateway.client("forms-token"), &facts, false)
                 .await;
         assert_eq!(
             repeated.outcomes.values().next().unwrap().result,
@@ -110,10 +110,8 @@ async fn spreadsheet_from_clerk_is_audited_and_waits_for_approval() {
 
         let denied = post_action(&gateway, "clerk", id, "approve", &Value::Null).await;
         assert_eq!((denied.status, denied.problem_type()), (403, "forbidden"));
-        assert!(
-            denied.text.contains("needs the RBAC verb `approve`"),
-            "{denied:?}"
-        );
+        let self_approval = post_action(&gateway, "forms", id, "approve", &Value::Null).await;
+        assert_eq!(self_approval.status, 409, "{self_approval:?}");
         let (worker, lease) = (fixture.worker(), Duration::from_secs(60));
         let claim_count = async || {
             worker
@@ -129,7 +127,7 @@ async fn spreadsheet_from_clerk_is_audited_and_waits_for_approval() {
         assert_eq!(claim_count().await, 1);
         assert_eq!(
             audit_log(&fixture, id).await,
-            ["file user/clerk", "approve user/ada"]
+            ["file user/forms", "approve user/ada"]
         );
     })
     .await;
@@ -214,46 +212,41 @@ async fn two_person_rule_applies_to_staff_but_not_to_integrations() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn staff_need_desk_verbs_to_refuse_and_to_deliver() {
+async fn every_caller_needs_the_verbs_to_decide_and_to_deliver() {
     with_timeout(async {
         let fixture = GatewayFixture::new().await;
         let gateway = start_gateway(&fixture, &[]).await;
+        fixture.kube.grant("tickets", &["get", "update"]);
         let worker = fixture.worker();
         worker
             .publish_targets(1, &fixture.workflow().targets)
             .await
             .unwrap();
+        let refused = json!({"outcome": "refused"});
         for (kind, action, body, verb) in [
+            ("deletion", "approve", Value::Null, "approve"),
             ("deletion", "refuse", json!({"reason": "other"}), "approve"),
-            (
-                "correction",
-                "close",
-                json!({"outcome": "refused"}),
-                "approve",
-            ),
+            ("correction", "close", refused, "approve"),
             ("access", "close", Value::Null, "fetch"),
         ] {
-            for permitted in ["ada", "forms"] {
-                let request = json!({"kind": kind, "identifiers": {"customerId": "c-1"}});
-                let id = submit(&gateway, "forms", &request).await.id();
-                if kind == "access" {
-                    exports::run_export(&fixture, &worker, b"photo").await;
-                }
-                let denied = post_action(&gateway, "clerk", &id, action, &body).await;
-                assert_eq!(denied.status, 403, "{kind}: {denied:?}");
-                assert!(
-                    denied
-                        .text
-                        .contains(&format!("needs the RBAC verb `{verb}`")),
-                    "{denied:?}"
-                );
-                let allowed = post_action(&gateway, permitted, &id, action, &body).await;
-                assert_eq!(allowed.status, 200, "{kind}: {allowed:?}");
-                assert_eq!(
-                    audit_log(&fixture, &id).await,
-                    [format!("{action} user/{permitted}")]
-                );
+            let customer = format!("{kind}-{action}");
+            let request = json!({"kind": kind, "identifiers": {"customerId": customer}, "needsApproval": kind == "deletion"});
+            let id = submit(&gateway, "forms", &request).await.id();
+            if kind == "access" {
+                exports::run_export(&fixture, &worker, b"photo").await;
             }
+            for user in ["clerk", "tickets"] {
+                let denied = post_action(&gateway, user, &id, action, &body).await;
+                assert_eq!(denied.status, 403, "{kind}: {denied:?}");
+                let cause = format!("needs the verb {verb} ");
+                assert!(denied.text.contains(&cause), "{denied:?}");
+            }
+            let allowed = post_action(&gateway, "ada", &id, action, &body).await;
+            assert_eq!(allowed.status, 200, "{kind}: {allowed:?}");
+            assert_eq!(
+                audit_log(&fixture, &id).await,
+                [format!("{action} user/ada")]
+            );
         }
     })
     .await;
