@@ -70,9 +70,9 @@ pub struct RequestsCommand {
         group = "gateway-call"
     )]
     audit_log: Option<PathBuf>,
-    /// Save the export of an access request to this file, which must not exist. This counts as the response: it closes the request
-    /// and deletes the export, so you must deliver the file yourself. To review an export, use the desk. The ServiceAccount must be bound to
-    /// the role domicile-archives.
+    /// Save the export of an access request to this file, which must not exist. Once the file is written, the command closes the
+    /// request and deletes the export. That counts as the response, so you must deliver the file yourself. To review an export, use the
+    /// desk. The ServiceAccount must be bound to the role domicile-archives.
     #[arg(long, value_name = "FILE", requires = "request")]
     save: Option<PathBuf>,
     /// List the workflows in all namespaces.
@@ -141,7 +141,7 @@ pub async fn run(
 }
 
 /// Fetches one request and renders its evidence. With `save`, downloads the request's export to
-/// that file instead.
+/// that file instead, and then closes the request.
 pub async fn show_request(
     gateway: &GatewaySession,
     request: Uuid,
@@ -167,6 +167,14 @@ pub async fn show_request(
     // An account may have the verb `fetch` without `get`, so a failed read does not prevent the download.
     let request = fetch_request.await;
     let bytes = download::save_to_file(gateway, &format!("{path}/archive"), file).await?;
+    let confirmation = gateway.call(Method::POST, &format!("{path}/close")).await;
+    confirmation.with_context(|| {
+        format!(
+            "saved the export to {}, but failed to confirm its receipt. Keep the file, and if the request is still ready, repeat the \
+             command with another path",
+            file.display()
+        )
+    })?;
     let text = || {
         let warnings = match &request {
             Ok(request) => request_details::secret_warnings(request),

@@ -14,7 +14,7 @@ use axum::response::{IntoResponse as _, Response};
 use futures::future::BoxFuture;
 use futures::stream;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_util::sync::CancellationToken;
 use tracing::Span;
 use zeroize::Zeroizing;
@@ -35,15 +35,15 @@ pub type FetchChunks =
 /// Runs once the whole archive is written, before the response ends. Its failure aborts the response.
 pub type Completion = BoxFuture<'static, anyhow::Result<()>>;
 
-/// Returns a response that streams the archive, and a receiver that completes successfully once
-/// delivery is confirmed. `permit` is held until the archive has been written, or `abort` is canceled.
+/// Returns a response that streams the archive. `permit` is held until the archive has been written,
+/// or `abort` is canceled.
 #[must_use]
 pub fn stream_archive(
     contents: ArchiveContents,
     mut chunks: LedgerChunkSource,
     permit: OwnedSemaphorePermit,
     abort: Arc<CancellationToken>,
-) -> (Response, oneshot::Receiver<()>) {
+) -> Response {
     let disposition = format!("attachment; filename=\"{}.zip\"", contents.request);
     let (out, body_rx) = mpsc::channel(2);
     // Use a blocking thread, because the writer compresses data and blocks on a slow client.
@@ -59,16 +59,14 @@ pub fn stream_archive(
             Err(error) => tracing::warn!(%error, "failed to send the export archive"),
         }
     });
-    let (delivery, delivered) = DeliveryTracker::new();
+    let delivery = DeliveryTracker::default();
     let headers = [
         (header::CONTENT_TYPE, "application/zip".to_owned()),
         (header::CONTENT_DISPOSITION, disposition),
-        // Delivery is confirmed by the way in which the client closes the connection.
-        (header::CONNECTION, "close".to_owned()),
     ];
     let mut response = (headers, body_from_channel(body_rx, delivery.clone())).into_response();
     response.extensions_mut().insert(delivery);
-    (response, delivered)
+    response
 }
 
 /// A message from the archive writer to the response body.
@@ -85,10 +83,7 @@ fn body_from_channel(messages: mpsc::Receiver<BodyMessage>, delivery: DeliveryTr
         delivery.record_progress();
         match messages.recv().await {
             Some(BodyMessage::Bytes(bytes)) => Ok(Some((bytes, (messages, delivery)))),
-            Some(BodyMessage::End) => {
-                delivery.mark_written();
-                Ok(None)
-            }
+            Some(BodyMessage::End) => Ok(None),
             None => Err(io::Error::other("the export archive download was aborted")),
         }
     };

@@ -34,7 +34,7 @@ pub async fn stream_audit_log<E: Send + 'static>(
         entries,
         has_cluster_signatures,
     } = fetch(0).await?;
-    let (delivery, _) = DeliveryTracker::new();
+    let delivery = DeliveryTracker::default();
     let state = StreamState {
         header: Some(ExportHeader::new(
             namespace,

@@ -31,7 +31,7 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use rand::Rng as _;
 use rustls::ServerConfig;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -41,7 +41,7 @@ use tracing::{debug, warn};
 
 use self::activity::{Activity, RequestGuard, TrackedStream};
 use super::auth::{Peer, PeerCertificate};
-use super::delivery::{ClientStream, DeliveryTracker};
+use super::delivery::DeliveryTracker;
 use super::metrics::Metrics;
 
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -187,9 +187,12 @@ impl ConnectionHandler {
         }
     }
 
-    /// Serves requests until the connection ends or stalls. If it carried a tracked download, then
-    /// checks whether the client received all of it.
-    async fn serve_http(self, stream: impl ClientStream, peer: Peer) {
+    /// Serves requests until the connection ends or stalls.
+    async fn serve_http(
+        self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        peer: Peer,
+    ) {
         // Jitter keeps connections that opened together from closing together.
         let jitter = rand::rng().random_range(0.75..1.25);
         let close_after = Instant::now() + self.max_age.mul_f64(jitter);
@@ -269,11 +272,7 @@ impl ConnectionHandler {
         if let Err(reason) = result {
             debug!(reason, "client connection failed");
         }
-        let mut stream = connection.into_parts().io.into_inner().into_inner();
-        if let (Ok(()), Some(delivery)) = (result, last_delivery()) {
-            delivery.confirm(&mut stream).await;
-        }
-        lingering_close(stream).await;
+        lingering_close(connection.into_parts().io.into_inner().into_inner()).await;
     }
 }
 
@@ -290,7 +289,7 @@ fn redact_error(e: &hyper::Error) -> &'static str {
 
 /// Shuts down the write side, and briefly discards further input so that the client can read the
 /// last response.
-async fn lingering_close(mut stream: impl ClientStream) {
+async fn lingering_close(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let drain = async {
         stream.shutdown().await?;
         let mut buffer = vec![0; 16 << 10];

@@ -107,10 +107,8 @@ async fn export_contains_all_subject_data_and_erases_nothing() {
         serde_json::from_slice(&read_archive_file(&archive, "manifest.json")).unwrap();
     assert_eq!(manifest["targets"][0]["target"], "cache");
     assert_ne!(manifest["targets"][0]["records"], 0, "{manifest}");
-    wait_until("the request is closed", async || {
-        client.get(&path).await.body["state"] == "closed"
-    })
-    .await;
+    let closed = client.post(&format!("{path}/close"), &Value::Null).await;
+    assert_eq!(closed.body["state"], "closed");
     assert_eq!(
         client.get(&path).await.body["steps"][0]["evidence"]["keys"],
         json!({"profile:{customerId}": 1, "session:{customerId}:*": 1})

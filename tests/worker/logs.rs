@@ -265,7 +265,7 @@ async fn logs_trace_request_by_id_without_identifiers() {
     wait_for_log_line(
         &fixture,
         &export_id,
-        "export archive downloaded",
+        "sending the export archive",
         "domicile_gateway::api::archive",
     )
     .await;

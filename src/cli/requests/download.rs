@@ -20,7 +20,7 @@ pub async fn save_to_file(
     file: &Path,
 ) -> anyhow::Result<u64> {
     let file_name = file.display();
-    // Create the file first, because the gateway serves an export only once.
+    // Create the file first, so that an unusable path causes no download in the audit log.
     let mut out = OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -52,7 +52,10 @@ async fn write_body(mut response: Response, out: &mut tokio::fs::File) -> anyhow
             .context("failed to write the output file")?;
         bytes += chunk.len() as u64;
     }
-    // Sync now, because the gateway deletes the export as soon as the connection closes.
+    // The caller may next have the gateway delete the export. Only `flush` reports a failed last write.
+    out.flush()
+        .await
+        .context("failed to write the output file")?;
     out.sync_all()
         .await
         .context("failed to write the output file")?;

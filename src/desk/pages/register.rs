@@ -138,7 +138,7 @@ pub(super) async fn download_csv(
     };
     let name = format!("register-{}-{year_number}", desk.workflow_name);
     // A large download may exceed the maximum connection age as long as it makes progress.
-    let (delivery, _) = DeliveryTracker::new();
+    let delivery = DeliveryTracker::default();
     let progress = delivery.clone();
     let chunks = try_unfold((Some(first), true), move |(batch, is_first)| {
         let (desk, year) = (desk.clone(), year.clone());

@@ -88,15 +88,12 @@ pub(super) async fn download_export(
         return request_not_found();
     };
     match open_export(&desk, &user, id, ExportAccess::Download).await {
-        Ok(export) => {
-            stream_archive(
-                export.contents,
-                export.chunks,
-                export.permit,
-                Arc::default(),
-            )
-            .0
-        }
+        Ok(export) => stream_archive(
+            export.contents,
+            export.chunks,
+            export.permit,
+            Arc::default(),
+        ),
         Err(rejection) => *rejection,
     }
 }

@@ -2,8 +2,8 @@
 //! request: a ZIP file of the data subject's personal data. The archive is built from encrypted
 //! chunks in the ledger.
 //!
-//! The request is closed only after the client has received the whole archive, so an interrupted
-//! download can be retried.
+//! A complete transfer may have reached only a proxy, so it leaves the request open. The client closes
+//! the request once it has saved the archive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +11,12 @@ use std::time::Duration;
 use axum::extract::{Path, Request as HttpRequest, State};
 use axum::response::Response;
 use futures::FutureExt as _;
-use tracing::Instrument as _;
 use uuid::Uuid;
 
 use super::{SharedGateway, apply_action, parse_request_id, request_not_found, with_ledger};
 use crate::archive::ArchiveContents;
 use crate::archive_stream::{LedgerChunkSource, stream_archive};
-use crate::auth::{Caller, Verb};
+use crate::auth::Verb;
 use crate::limits::RequestLimiter;
 use crate::problem::{Problem, ProblemKind};
 use domicile_ledger::log_fields::record_request_id;
@@ -32,9 +31,9 @@ pub const MAX_CONCURRENT_DOWNLOADS: usize = 4;
 /// Download the export archive of an access request.
 ///
 /// Returns a ZIP file with the data that the targets hold on the data subject, in human-readable (`index.html`) and machine-readable
-/// form. The request must be in state `ready`. This operation is for integrations that deliver exports themselves: a complete download counts
-/// as the response to the data subject, closes the request and deletes the archive. An interrupted download can be retried. To have
-/// Domicile deliver the export, review it at the desk and release it instead.
+/// form. The request must be in state `ready`. This operation is for integrations that deliver exports themselves. The download can be
+/// repeated. After you have saved the archive, call `POST /v1/requests/{id}/close`, which counts as the response to the data subject and
+/// deletes the archive. To have Domicile deliver the export, review it at the desk and release it instead.
 #[utoipa::path(
     get, path = "/v1/requests/{id}/archive", tag = "requests", operation_id = "fetchArchive",
     params(("id" = Uuid, Path, description = "The request ID")),
@@ -98,19 +97,9 @@ pub async fn fetch(
         &archive,
         move |ledger, queue, first| async move { ledger.read_chunks(id, queue, first).await },
     )?;
-    let (response, delivered) = stream_archive(
-        ArchiveContents::new(&view, archive),
-        chunks,
-        permit,
-        Arc::default(),
-    );
-    let close_on_delivery = async move {
-        if delivered.await.is_ok() {
-            close_delivered_request(&gateway, id, &caller).await;
-        }
-    };
-    tokio::spawn(close_on_delivery.in_current_span());
-    Ok(response)
+    tracing::info!("sending the export archive");
+    let contents = ArchiveContents::new(&view, archive);
+    Ok(stream_archive(contents, chunks, permit, Arc::default()))
 }
 
 pub(super) fn check_export_permitted(gateway: &SharedGateway) -> Result<(), Problem> {
@@ -154,14 +143,4 @@ where
         .boxed()
     };
     Ok(LedgerChunkSource::new(key, Box::new(fetch)))
-}
-
-/// Closes the request after the caller has received the archive.
-async fn close_delivered_request(gateway: &SharedGateway, id: Uuid, caller: &Caller) {
-    match apply_action(gateway, id, caller, &RequestAction::Close { outcome: None }).await {
-        Ok(_) => tracing::info!("export archive downloaded"),
-        Err(_) => tracing::warn!(
-            "failed to close the request after its export archive was downloaded; the request stays in state ready"
-        ),
-    }
 }

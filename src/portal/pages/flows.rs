@@ -211,7 +211,7 @@ pub(super) async fn download(visit: Visit) -> Response {
         );
     }
     // The server ends a long response unless it makes progress.
-    let (progress, _) = DeliveryTracker::new();
+    let progress = DeliveryTracker::default();
     response.extensions_mut().insert(progress.clone());
     let next = async |(mut archive, progress): (reqwest::Response, DeliveryTracker)| {
         progress.record_progress();

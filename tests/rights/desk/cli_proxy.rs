@@ -1,5 +1,5 @@
 //! Tests a running desk: `kubectl domicile desk`, from the link that it prints to a page, and the
-//! health check of a load balancer.
+//! health check of a load balancer. Also tests the plugin's download from a gateway.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -20,6 +20,7 @@ use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
+use crate::gateway::exports::run_export;
 use crate::gateway::fixture::{GatewayFixture, WORKFLOW};
 use crate::gateway_client::GatewayClient;
 use crate::servers::{domicile_binary, wait_until};
@@ -80,7 +81,7 @@ async fn handle_api_request(State(ca_pem): State<String>, request: Request) -> R
         }
         "/api/v1/namespaces/records/serviceaccounts/front-desk/token" => json!({
             "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "metadata": {},
-            "spec": {"audiences": ["domicile"]},
+            "spec": {"audiences": ["domicile.dev/records/consumers"]},
             "status": {"token": "forms-token", "expirationTimestamp": "2100-01-01T00:00:00Z"},
         }),
         _ => return StatusCode::NOT_FOUND.into_response(),
@@ -89,8 +90,8 @@ async fn handle_api_request(State(ca_pem): State<String>, request: Request) -> R
 }
 
 /// Starts a fake API server and writes a kubeconfig for it. Also writes a fake `kubectl` that
-/// reports a port-forward on `desk_port`.
-async fn set_up_fake_cluster(dir: &Path, ca_pem: String, desk_port: u16) {
+/// reports a port-forward on `port`.
+async fn set_up_fake_cluster(dir: &Path, ca_pem: String, port: u16) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let server = format!("http://{}", listener.local_addr().unwrap());
     let app = Router::new()
@@ -103,9 +104,8 @@ async fn set_up_fake_cluster(dir: &Path, ca_pem: String, desk_port: u16) {
         "clusters": [{"name": "c", "cluster": {"server": server}}], "users": [{"name": "u", "user": {}}],
     });
     std::fs::write(dir.join("kubeconfig"), config.to_string()).unwrap();
-    let kubectl = format!(
-        "#!/bin/sh\necho 'Forwarding from 127.0.0.1:{desk_port} -> 8443'\nexec sleep 600\n"
-    );
+    let kubectl =
+        format!("#!/bin/sh\necho 'Forwarding from 127.0.0.1:{port} -> 8443'\nexec sleep 600\n");
     let path = dir.join("kubectl");
     std::fs::write(&path, kubectl).unwrap();
     let executable = <std::fs::Permissions as std::os::unix::fs::PermissionsExt>::from_mode(0o755);
@@ -186,6 +186,63 @@ async fn printed_link_opens_the_desk() {
         let pid = i32::try_from(command.id().unwrap()).unwrap();
         kill(Pid::from_raw(pid), Signal::SIGTERM).unwrap();
         assert!(command.wait().await.unwrap().success());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn plugin_closes_a_request_only_after_it_has_saved_the_export() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let dir = fixture.dir.path();
+        let names = ["localhost", "consumers-gateway.records.svc"];
+        fixture
+            .ca
+            .write_tls_secret_for(&dir.join("serving"), &names);
+        fixture.kube.grant("forms", &["fetch"]);
+        let gateway = fixture.start_gateway(&[]).await;
+        set_up_fake_cluster(dir, fixture.ca.pem.clone(), gateway.addresses.https.port()).await;
+        let (worker, mut client) = (fixture.worker(), gateway.client("forms-token"));
+        worker
+            .publish_targets(1, &fixture.workflow().targets)
+            .await
+            .unwrap();
+        let access = json!({"kind": "access", "identifiers": {"customerId": "c-1"}});
+        let id = client.submit(None, &access).await.id();
+        run_export(&fixture, &worker, b"photo").await;
+
+        let file = dir.join("export.zip");
+        // The first run receives the whole export, but cannot write it, as on a full disk.
+        for (size_limit, state) in [("0", "ready"), ("unlimited", "closed")] {
+            let output = Command::new("sh")
+                .args([
+                    "-c",
+                    r#"trap '' XFSZ; ulimit -f "$0"; exec /proc/self/fd/0 "$@""#,
+                    size_limit,
+                ])
+                // The binary's own descriptor is closed when the shell starts.
+                .stdin(std::fs::File::open(domicile_binary()).unwrap())
+                .args([
+                    "requests",
+                    "consumers",
+                    &id,
+                    "--namespace=records",
+                    "--as-account=front-desk",
+                    "--save",
+                ])
+                .arg(&file)
+                .env("KUBECONFIG", dir.join("kubeconfig"))
+                .env("PATH", format!("{}:/usr/bin:/bin", dir.display()))
+                .output()
+                .await
+                .unwrap();
+            let write_failed = String::from_utf8_lossy(&output.stderr).contains("failed to write");
+            assert_eq!(write_failed, state == "ready", "{output:?}");
+            assert_eq!(output.status.success(), state == "closed", "{output:?}");
+            let request = client.get(&format!("/v1/requests/{id}")).await;
+            assert_eq!(request.body["state"], state);
+        }
+        zip::ZipArchive::new(std::fs::File::open(file).unwrap()).unwrap();
     })
     .await;
 }

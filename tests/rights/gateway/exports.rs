@@ -1,4 +1,4 @@
-//! Tests export downloads, which need the `fetch` verb and count only when complete, and requests
+//! Tests export downloads, which need the `fetch` verb and count only when confirmed, and requests
 //! that staff complete manually.
 
 use std::io::{Cursor, Read as _};
@@ -23,7 +23,7 @@ fn request_of_kind(kind: &str) -> Value {
 
 /// Acts as a worker that exports the next data subject from each target: a row that contains HTML
 /// markup, and `photo` as a file.
-pub(super) async fn run_export(fixture: &GatewayFixture, worker: &Ledger, photo: &[u8]) {
+pub async fn run_export(fixture: &GatewayFixture, worker: &Ledger, photo: &[u8]) {
     let keyring = Keyring::load(&fixture.keys_dir()).unwrap();
     for target in targets() {
         let lease = Duration::from_secs(60);
@@ -73,7 +73,7 @@ async fn abort_download(gateway: &RunningGateway, path: &str, byte_count: usize)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn export_is_downloaded_once_and_survives_aborted_downloads() {
+async fn export_is_kept_until_the_client_confirms_its_download() {
     with_timeout(async {
         let fixture = GatewayFixture::new().await;
         let gateway = fixture.start_gateway(&[]).await;
@@ -120,20 +120,21 @@ async fn export_is_downloaded_once_and_survives_aborted_downloads() {
             (503, "export-not-permitted")
         );
 
-        // Abort near the start, in the middle and near the end. More than the client's TLS buffers
-        // must remain unread, or its socket would close without a reset.
+        // Abort near the start, in the middle and near the end, and then read everything as a proxy would.
         let connections = async || gateway.metric("rights_connections ").await.unwrap();
         let idle_connections = connections().await;
         for byte_count in [100, 1_000_000, 1_900_000] {
             abort_download(&gateway, &archive_path, byte_count).await;
         }
-        // The gateway counts a connection until it has decided whether the export was delivered.
-        wait_until("the aborted connections are closed", async || {
-            connections().await <= idle_connections
+        assert_eq!(officer.get(&archive_path).await.status, 200);
+        drop(officer);
+        wait_until("the connections are closed", async || {
+            connections().await < idle_connections
         })
         .await;
         assert_eq!(forms.get(&path).await.body["state"], "ready");
 
+        let mut officer = gateway.client("officer-token");
         let fetched = officer.get(&archive_path).await;
         assert_eq!(
             (fetched.status, &fetched.headers["content-type"]),
@@ -155,11 +156,10 @@ async fn export_is_downloaded_once_and_survives_aborted_downloads() {
         assert_eq!(manifest["request"], submitted.id());
         assert_eq!(manifest["files"].as_array().unwrap().len(), 7);
 
-        wait_until("the request is closed", async || {
-            forms.get(&path).await.body["state"] == "closed"
-        })
-        .await;
-        let closed = forms.get(&path).await;
+        let closed = officer.post(&format!("{path}/close"), &Value::Null).await;
+        assert_eq!(closed.body["state"], "closed", "{closed:?}");
+        let repeated = officer.post(&format!("{path}/close"), &Value::Null).await;
+        assert_eq!(repeated.status, 200, "{repeated:?}");
         assert!(
             closed.body["decision"]["by"]
                 .as_str()
@@ -249,6 +249,11 @@ async fn corrections_and_opt_outs_stay_in_review_until_closed_manually() {
             (no_export.status, no_export.problem_type()),
             (409, "wrong-state")
         );
+        // The verb `fetch` closes only a request whose export is ready.
+        let close_path = format!("/v1/requests/{}/close", opt_out.id());
+        let mut officer = gateway.client("officer-token");
+        let denied = officer.post(&close_path, &json!({"outcome": "done"})).await;
+        assert_eq!(denied.status, 403, "{denied:?}");
         let gateway = fixture.start_gateway_for_metrics().await;
         wait_until("the opt-out appears in the metrics", async || {
             let metric = r#"rights_other_requests{type="opt-out",state="in-review"} "#;

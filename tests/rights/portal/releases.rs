@@ -205,12 +205,12 @@ async fn released_exports_survive_upgrades_and_key_changes_and_expire() {
         let portal = PortalFixture::start(&ledger, workflow(&ledger), 1_000).await;
         let (worker, keyring) = (ledger.worker(), Keyring::load(&ledger.keys_dir()).unwrap());
 
-        // An integration's download closes the request as before, and omits what staff left out.
+        // An integration's download omits what staff left out.
         let delivered = portal.ready_request(EMAIL, sample_frames(EMAIL)).await;
         leave_out_neighbor(&portal, &delivered).await;
         let archive = unzip(&portal.staff().get(&format!("/v1/requests/{delivered}/archive")).await.bytes);
         assert!(archive.contains("Teapot") && !archive.contains("neighbor"), "{archive}");
-        wait_until("the request closes", async || portal.view(&delivered).await["state"] == "closed").await;
+        assert_eq!(portal.act(&delivered, "close").await, 200);
 
         let from_agent = json!({"kind": "access", "channel": "agent", "identifiers": {"email": EMAIL}});
         let from_agent = portal.staff().submit(None, &from_agent).await.id();

@@ -133,7 +133,7 @@ impl ImportJob {
     ) -> Result<Response, Box<Response>> {
         let (page_head, page_tail) =
             page_layout(&self.user).render_split(&self.desk, CONTENT_MARKER, CONTENT_MARKER)?;
-        let (delivery, _) = DeliveryTracker::new();
+        let delivery = DeliveryTracker::default();
         let state = ResponseStream {
             job: self,
             form,

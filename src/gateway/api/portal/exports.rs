@@ -102,7 +102,12 @@ pub async fn download(
         Ok(())
     }));
     let abort = gateway.portal.replace_download(id);
-    Ok(stream_archive(ArchiveContents::new(&view, archive), chunks, permit, abort).0)
+    Ok(stream_archive(
+        ArchiveContents::new(&view, archive),
+        chunks,
+        permit,
+        abort,
+    ))
 }
 
 /// Confirm that the visitor has saved the export.
