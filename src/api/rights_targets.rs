@@ -264,7 +264,7 @@ impl Target {
         } else if let Some(t) = &self.kafka {
             System::Kafka(KafkaCluster {
                 brokers: t.brokers.clone(),
-                tls: t.tls
+                tls: t.tls != Some(false)
                     || t.ca_from.is_some()
                     || t.client_certificate.is_some()
                     || t.oauth.is_some()
@@ -380,13 +380,12 @@ pub struct KafkaTarget {
     #[x_kube(merge_strategy = ListMerge::Set)]
     pub brokers: Vec<String>,
 
-    /// Whether to connect with TLS. Setting `caFrom`, `clientCertificate`, `oauth` or `awsIam` always enables TLS. Otherwise, connections
-    /// are not encrypted by default.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub tls: bool,
+    /// Whether to connect with TLS. Defaults to true. `false` has no effect if `caFrom`, `clientCertificate`, `oauth` or `awsIam` is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<bool>,
 
-    /// Reference to the Secret that holds the PEM-encoded CA certificate for verifying the brokers. Setting it enables TLS. If unset, TLS
-    /// connections trust the public root CAs.
+    /// Reference to the Secret that holds the PEM-encoded CA certificate for verifying the brokers. If unset, TLS connections
+    /// trust the public root CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_from: Option<SecretSource>,
 

@@ -112,7 +112,18 @@ fn worker_configuration_format_is_stable() {
         ),
         (
             "Kafka",
-            json!({ "brokers": ["b:1"], "caFrom": secret, "topics": topics,
+            json!({ "brokers": ["b:1"], "topics": topics,
+                    "sasl": { "mechanism": "Plain", "usernameFrom": secret, "passwordFrom": secret } }),
+            json!({ "brokers": ["b:1"], "tls": true, "mechanism": "Plain", "topics": topics }),
+        ),
+        (
+            "Kafka",
+            json!({ "brokers": ["b:1"], "tls": false, "topics": topics }),
+            json!({ "brokers": ["b:1"], "tls": false, "topics": topics }),
+        ),
+        (
+            "Kafka",
+            json!({ "brokers": ["b:1"], "tls": false, "caFrom": secret, "topics": topics,
                     "sasl": { "mechanism": "Plain", "usernameFrom": secret, "passwordFrom": secret } }),
             json!({ "brokers": ["b:1"], "tls": true, "mechanism": "Plain", "topics": topics }),
         ),

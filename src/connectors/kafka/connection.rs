@@ -111,9 +111,16 @@ impl<'a> BrokerDialer<'a> {
                 let connecting = TlsConnector::from(config.clone()).connect(name, tcp);
                 let connected = connecting.await;
                 Box::new(connected.map_err(|e| {
-                    tls_alert_error(&e, &remedy)
+                    let may_be_plaintext = is_plaintext_response(&e);
+                    let mut error = tls_alert_error(&e, &remedy)
                         .or_else(|| tls_failure(&e, CA_FROM_REMEDY))
-                        .unwrap_or_else(|| connect_error(e))
+                        .unwrap_or_else(|| connect_error(e));
+                    if may_be_plaintext {
+                        error
+                            .detail
+                            .push_str(". For a plaintext listener, set tls: false");
+                    }
+                    error
                 })?)
             }
         };
@@ -150,6 +157,14 @@ fn tls_alert_error(error: &std::io::Error, remedy: &str) -> Option<TargetError> 
     Some(credentials_error(format!(
         "the Kafka broker aborted the TLS handshake ({alert:?}); {remedy}"
     )))
+}
+
+/// Returns whether a plaintext listener would make the TLS handshake fail with this error.
+fn is_plaintext_response(error: &std::io::Error) -> bool {
+    use std::io::ErrorKind::{ConnectionReset, UnexpectedEof};
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(error.kind(), ConnectionReset | UnexpectedEof)
+        || matches!(cause, Some(rustls::Error::InvalidMessage(_)))
 }
 
 impl BrokerConnection {
@@ -277,7 +292,7 @@ impl BrokerConnection {
             .map_err(connection_lost)?;
         // The start of a TLS alert record, with which a TLS listener responds to plaintext.
         if let [21, 3, ..] = length {
-            let message = "the Kafka broker requires TLS on this port; set tls: true, or caFrom for a private CA";
+            let message = "the Kafka broker requires TLS on this port; remove tls: false";
             return Err(TargetError::new(FailureReason::Credentials, message));
         }
         let length = usize::try_from(i32::from_be_bytes(length)).unwrap_or(usize::MAX);

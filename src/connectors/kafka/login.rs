@@ -154,7 +154,7 @@ impl SecurityConfig {
     /// Returns the remedy for a broker that ends a connection before its first response.
     pub fn transport_remedy(&self) -> String {
         match (&self.tls, &self.certificate) {
-            (None, _) => "if the port uses TLS, set tls: true, or caFrom for a private CA".into(),
+            (None, _) => "if the port uses TLS, remove tls: false".into(),
             (_, None) => {
                 "if the broker requires a client certificate, set clientCertificate".into()
             }

@@ -86,7 +86,7 @@ async fn logs_in_with_certificates_and_expiring_tokens() {
     let (ca, admin) = (&kafka.ca, kafka.server.client());
     let [mutual, oauth] = [9096, 9097].map(|port| format!("{}:{port}", kafka.server.address));
     for (broker, tls, remedy) in [
-        (&mutual, false, "set tls: true"),
+        (&mutual, false, "remove tls: false"),
         (&mutual, true, "set clientCertificate"),
         (&oauth, true, "set sasl, oauth or awsIam"),
     ] {

@@ -352,6 +352,7 @@ async fn assert_reports_missing_tls(kinds: &[&'static str]) {
         let phrases: &[&str] = match kind {
             "PostgreSQL" | "MySQL" => &["does not support TLS"],
             "NATS" => &["offers no TLS", "does not use TLS on this port"],
+            "Kafka" => &["set tls: false"],
             _ => &["does not use TLS on this port"],
         };
         assert!(
@@ -384,5 +385,5 @@ async fn reports_server_that_requires_tls() {
         cluster.tls = false;
     }
     let failure = expect_check_failure("Kafka", "", plain, "").await;
-    assert!(failure.detail.contains("tls: true"), "{failure}");
+    assert!(failure.detail.contains("remove tls: false"), "{failure}");
 }
