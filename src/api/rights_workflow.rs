@@ -460,9 +460,7 @@ pub struct Gateway {
     #[serde(default)]
     pub replicas: ReplicaRange,
 
-    /// Whether the gateway and the desk also accept tokens with the audience `domicile`, which all workflows share. Any gateway that
-    /// receives such a token can present it to the others. Set this to false once all clients use the workflow's own audience,
-    /// `domicile.dev/NAMESPACE/WORKFLOW`. Defaults to true.
+    /// Ignored. The gateway and the desk accept only tokens with the audience `domicile.dev/NAMESPACE/WORKFLOW`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_audience: Option<bool>,
 
