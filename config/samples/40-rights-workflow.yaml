@@ -24,8 +24,8 @@ spec:
   targets:
   - name: accounts
     type: PostgreSQL
-    # Columns to exclude from the exports of access requests. Each column must exist.
-    # withhold: [customer.password_hash]
+    # Columns to exclude from the exports of access requests, besides those that are named like secrets. Each column must exist.
+    # withhold: [customer.fraud_score]
     postgresql:
       # Workers connect with client certificates and get privileges only on the tables listed here. If a table does not exist yet, the store
       # reports it and requests wait.

@@ -126,7 +126,7 @@ pub struct Target {
     /// Columns and fields to exclude from the exports of access requests, each as `TABLE.COLUMN` or `COLLECTION.FIELD`, such as
     /// `customer.password_hash`. Append more dot-separated names to select a nested field, as in `customer.settings.api_key`. `*` in place
     /// of a name matches any name. The entry `*` by itself withholds all of the target's data, and the export then states only how many
-    /// records were found. Erasure is not affected.
+    /// records were found. Fields that are named like secrets are withheld without an entry. Erasure is not affected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = 256),
@@ -134,6 +134,16 @@ pub struct Target {
     )]
     #[x_kube(merge_strategy = ListMerge::Set)]
     pub withhold: Vec<String>,
+
+    /// Columns and fields to export although their names suggest a password, token, government ID or account number, such as
+    /// `customer.iban`. Entries have the same form as in `withhold`, which takes precedence, but `*` by itself has no effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 256),
+        inner(length(min = 1, max = 320), regex(pattern = crate::table_name::FIELD_PATH))
+    )]
+    #[x_kube(merge_strategy = ListMerge::Set)]
+    pub disclose: Vec<String>,
 
     /// Connection settings and erasure rules for a PostgreSQL database. Required for type `PostgreSQL`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

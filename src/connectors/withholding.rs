@@ -1,10 +1,10 @@
 //! A wrapper around every connector that filters exports (the ZIP files that answer access
 //! requests). It withholds the values that the target's configuration lists in `withhold`, such as
-//! `users.password_hash`, by replacing them with a marker. It also flags exported fields whose
-//! names suggest a secret.
+//! `users.risk_score`, by replacing them with a marker. It also withholds the fields whose names
+//! suggest a secret, unless `disclose` lists them.
 //!
 //! - [`redaction`]: replaces the selected values in a record
-//! - [`secrets`]: recognizes names that suggest a secret
+//! - [`secrets`]: replaces the values whose names suggest a secret
 //!
 //! The filter fails closed. An entry that cannot match fails the export, and a value that cannot be
 //! inspected is withheld whole.
@@ -17,10 +17,12 @@ use futures::future::BoxFuture;
 use serde_json::Value;
 
 use self::redaction::{Redactor, covers};
-use self::secrets::SecretScanner;
+use self::secrets::SecretRedactor;
 use domicile_erasure::export::{ExportWriter, TableColumns};
 use domicile_erasure::guards::ErasureGuards;
-use domicile_erasure::withhold::{Layout, Selector, check, cursors, resolve, table_names};
+use domicile_erasure::withhold::{
+    Layout, Selector, all_entries, check, cursors, resolve, table_names,
+};
 use domicile_erasure::{Connector, Presence, Residue, Subject, SubjectResults};
 use domicile_requests::evidence::{Evidence, Fact};
 use domicile_requests::export_omissions::WITHHOLD_ALL;
@@ -32,8 +34,7 @@ use domicile_shared::target_error::TargetError;
 pub struct WithholdingConnector {
     inner: Box<dyn Connector>,
     layout: Layout,
-    /// The entries of the `withhold` list.
-    entries: Vec<String>,
+    target: Target,
 }
 
 impl WithholdingConnector {
@@ -42,31 +43,36 @@ impl WithholdingConnector {
         Self {
             inner,
             layout: Layout::from_system(&target.system),
-            entries: target.withhold.clone(),
+            target: target.clone(),
         }
     }
 
     fn withholds_all(&self) -> bool {
-        self.entries.iter().any(|entry| entry == WITHHOLD_ALL)
+        self.target
+            .withhold
+            .iter()
+            .any(|entry| entry == WITHHOLD_ALL)
     }
 
     async fn read_catalog(&self) -> Result<Vec<TableColumns>, TargetError> {
-        self.inner.table_columns(&table_names(&self.entries)).await
+        let entries = all_entries(&self.target);
+        if entries.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.inner.table_columns(&table_names(&entries)).await
     }
 
-    /// Runs the inner export through the filter. Adds the withheld counts and the possible secrets
-    /// to the evidence (the stored summary of the export).
+    /// Runs the inner export through the filter. Adds the withheld counts to the evidence (the
+    /// stored summary of the export).
     async fn export_filtered(
         &self,
         subject: Subject<'_>,
         writer: &mut dyn ExportWriter,
     ) -> Result<Evidence, TargetError> {
         // Read for every export, so that a renamed column is not disclosed under its new name.
-        let catalog = match self.entries.is_empty() {
-            true => Vec::new(),
-            false => self.read_catalog().await?,
-        };
-        let selectors = resolve(&self.entries, &self.layout, &catalog)?;
+        let catalog = self.read_catalog().await?;
+        let selectors = resolve(&self.target.withhold, &self.layout, &catalog)?;
+        let disclosed = resolve(&self.target.disclose, &self.layout, &catalog)?;
         let mut filter = ExportFilter {
             writer,
             layout: &self.layout,
@@ -74,24 +80,27 @@ impl WithholdingConnector {
             withholds_all: self.withholds_all(),
             dropping_file: false,
             redactor: Redactor::new(self.layout == Layout::Keys),
-            scanner: SecretScanner::new(&self.layout, subject.identifiers),
+            secrets: SecretRedactor::new(&self.layout, &disclosed, subject.identifiers),
         };
         let mut evidence = self.inner.export(subject, &mut filter).await?;
-        let (withheld, secrets) = (filter.redactor.counts, filter.scanner.found);
-        if !withheld.is_empty() {
-            let counts = withheld.into_iter().map(|(entry, n)| (entry.into(), n));
-            evidence.record(Fact::Withheld(counts.collect()));
+        let mut withheld = filter.secrets.counts;
+        for (entry, count) in filter.redactor.counts {
+            *withheld.entry(entry.to_owned()).or_default() += count;
         }
-        evidence.record_names(Fact::PossibleSecrets, secrets);
+        if !withheld.is_empty() {
+            evidence.record(Fact::Withheld(withheld));
+        }
         Ok(evidence)
     }
 
-    /// Runs the inner connector's configuration check. Also reports an invalid `withhold` entry, or
-    /// else columns that look like secrets and are not withheld.
+    /// Runs the inner connector's configuration check. Also reports an entry that cannot match.
     async fn check_rules(&self) -> Result<Vec<Finding>, TargetError> {
         let mut findings = self.inner.check().await?;
         let catalog = self.read_catalog().await?;
-        findings.splice(..0, check(&self.entries, &self.layout, &catalog));
+        findings.splice(
+            ..0,
+            check(&all_entries(&self.target), &self.layout, &catalog),
+        );
         findings.sort_by_key(|finding| finding.severity);
         Ok(findings)
     }
@@ -158,7 +167,7 @@ struct ExportFilter<'a> {
     /// Whether the file that began last is withheld.
     dropping_file: bool,
     redactor: Redactor<'a>,
-    scanner: SecretScanner<'a>,
+    secrets: SecretRedactor<'a>,
 }
 
 fn discard<'a>() -> BoxFuture<'a, Result<(), TargetError>> {
@@ -176,15 +185,9 @@ impl ExportWriter for ExportFilter<'_> {
             return discard();
         }
         let cursors = cursors(self.selectors, self.layout, collection);
-        let redacted = (!cursors.is_empty()).then(|| self.redactor.redact_record(record, &cursors));
-        self.scanner
-            .scan(collection, redacted.as_ref().unwrap_or(record));
-        async move {
-            self.writer
-                .write_record(collection, redacted.as_ref().unwrap_or(record))
-                .await
-        }
-        .boxed()
+        let mut record = self.redactor.redact_record(record, &cursors);
+        self.secrets.redact_record(collection, &mut record);
+        async move { self.writer.write_record(collection, &record).await }.boxed()
     }
 
     fn start_file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
@@ -203,8 +206,9 @@ impl ExportWriter for ExportFilter<'_> {
         name: &'a str,
     ) -> BoxFuture<'a, Result<(), TargetError>> {
         // The value is counted with the record that follows.
-        self.dropping_file =
-            self.withholds_all || covers(cursors(self.selectors, self.layout, collection), field);
+        self.dropping_file = self.withholds_all
+            || covers(cursors(self.selectors, self.layout, collection), field)
+            || self.secrets.covers(collection, field);
         if self.dropping_file {
             return discard();
         }

@@ -41,15 +41,11 @@ pub use self::yaml::WorkflowSettings;
 use crate::connector::Connector;
 use crate::data_map::declarations::Declarations;
 use crate::reach::{BoundRules, Reach};
-use crate::schema::{MAX_KEY_COLUMNS, Schema, is_valid_name};
+use crate::schema::MAX_KEY_COLUMNS;
 use crate::target_check::TargetContext;
 use domicile_api::rights_targets::{DataMapEntry, RulesFile, TableErasure};
 use domicile_api::schema_pattern::SchemaPattern;
-use domicile_api::table_name;
 use domicile_shared::target_error::TargetError;
-
-/// The CRD's limit on `withhold`.
-const MAX_WITHHELD: usize = 256;
 
 #[derive(Clone, Copy, Default)]
 pub struct DraftOptions<'a> {
@@ -73,8 +69,6 @@ pub struct Draft {
     pub identifiers: Vec<String>,
     pub erase: Vec<Proposal<TableErasure>>,
     pub data_map: Vec<Proposal<DataMapEntry>>,
-    /// The columns to keep out of exports.
-    pub withhold: Vec<String>,
     lookup: Option<AccountLookup>,
     accepts_all: bool,
     is_mysql: bool,
@@ -293,7 +287,6 @@ fn plan<'a>(
             .filter(|name| seen.insert(*name))
             .cloned()
             .collect(),
-        withhold: list_secrets(evidence.schema, &erase),
         accepts_all: options.accepts_all,
         is_mysql: schema.is_mysql,
         tables: evidence.schema.tables.len(),
@@ -302,26 +295,4 @@ fn plan<'a>(
         data_map,
         lookup,
     })
-}
-
-fn list_secrets(schema: &Schema, erase: &[Proposal<TableErasure>]) -> Vec<String> {
-    let mut names = BTreeSet::new();
-    for Proposal { topic, item, .. } in erase
-        .iter()
-        .filter(|proposal| proposal.topic != Topic::References)
-    {
-        // `withhold` has no schema patterns, but a name without a schema matches every schema.
-        let table = SchemaPattern::split(&item.table).map_or(item.table.as_str(), |(_, name)| name);
-        let columns = schema
-            .find_table(&item.table)
-            .into_iter()
-            .flat_map(|table| &table.columns);
-        let secrets = columns.filter(|c| {
-            c.is_secret()
-                && is_valid_name(&c.name)
-                && (*topic != Topic::NewColumns || item.clear_columns.contains(&c.name))
-        });
-        names.extend(secrets.map(|c| format!("{table}.{}", table_name::join("", "", &c.name))));
-    }
-    names.into_iter().take(MAX_WITHHELD).collect()
 }

@@ -63,6 +63,7 @@ impl DatabaseAddress {
             settle_seconds: 0,
             residue_days: None,
             withhold: Vec::new(),
+            disclose: Vec::new(),
             login: Default::default(),
             system: System::MySql {
                 erase: Vec::new(),
@@ -106,11 +107,12 @@ impl DatabaseAddress {
             Ok(findings) => findings,
             Err(error) => return Ok(vec![rule_error_to_finding(error)?]),
         };
+        let entries = withhold::all_entries(target);
         let catalog = connector
-            .table_columns(&withhold::table_names(&target.withhold))
+            .table_columns(&withhold::table_names(&entries))
             .await?;
         findings.extend(withhold::check(
-            &target.withhold,
+            &entries,
             &withhold::Layout::Tables,
             &catalog,
         ));

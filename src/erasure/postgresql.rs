@@ -278,6 +278,7 @@ impl PostgreSqlConnector {
             settle_seconds: 0,
             residue_days: None,
             withhold: Vec::new(),
+            disclose: Vec::new(),
             login: Default::default(),
             system: System::PostgreSql {
                 store: None,

@@ -1,5 +1,5 @@
-//! Parses and validates a target's `withhold` list. Each entry is a field path, such as
-//! `users.password_hash`, whose values are kept out of a data subject's export.
+//! Parses and validates a target's `withhold` and `disclose` lists. Each entry is a field path, such as
+//! `users.risk_score`, whose values are kept out of a data subject's export, or let into it.
 //!
 //! An entry must be able to match something that the target returns: one of its configured
 //! collections or, for SQL, a table column.
@@ -11,11 +11,10 @@
 use std::collections::BTreeSet;
 
 use crate::export::TableColumns;
-use crate::secret_names::is_secret_name;
 use domicile_api::table_name::{split, split_path};
 use domicile_requests::export_omissions::WITHHOLD_ALL;
 use domicile_requests::model::{Finding, Severity};
-use domicile_requests::workflow_file::System;
+use domicile_requests::workflow_file::{System, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Matches any one name in an entry.
@@ -110,7 +109,7 @@ impl Layout {
         TargetError::new(
             FailureReason::Missing,
             format!(
-                "failed to apply withhold entry {entry}, so access requests cannot complete: {cause}"
+                "failed to apply disclose or withhold entry {entry}, so access requests cannot complete: {cause}"
             ),
         )
     }
@@ -144,12 +143,6 @@ impl Selector<'_> {
         let schemas = self.schema.as_deref().zip(schema);
         matches(&self.collection, table)
             && schemas.is_none_or(|(pattern, schema)| matches(pattern, schema))
-    }
-
-    /// Returns whether the selector names this column or a field in it.
-    #[must_use]
-    pub fn matches_column(&self, table: &TableColumns, column: &str) -> bool {
-        self.matches_table(Some(&table.schema), &table.table) && self.starts_with(column)
     }
 
     fn is_in_catalog(&self, catalog: &[TableColumns]) -> bool {
@@ -282,37 +275,17 @@ pub fn cursors<'a>(
         .collect()
 }
 
-/// Bounds the size of the evidence and of the advice.
-pub const MAX_REPORTED: usize = 30;
-
-/// Reports an invalid entry, or else the columns that look like secrets and are not withheld.
+/// Returns the entries of both lists of a target.
 #[must_use]
-pub fn check(entries: &[String], layout: &Layout, catalog: &[TableColumns]) -> Option<Finding> {
-    match resolve(entries, layout, catalog) {
-        Err(failure) => Some(Finding::new(Severity::Blocking, failure.detail)),
-        Ok(_) if entries.iter().any(|entry| entry == WITHHOLD_ALL) => None,
-        Ok(selectors) => unwithheld_secrets(catalog, &selectors),
-    }
+pub fn all_entries(target: &Target) -> Vec<String> {
+    [target.withhold.as_slice(), &target.disclose].concat()
 }
 
-/// Returns advice about exported columns that look like secrets and are not withheld.
-fn unwithheld_secrets(catalog: &[TableColumns], selectors: &[Selector<'_>]) -> Option<Finding> {
-    let mut names = BTreeSet::new();
-    for table in catalog.iter().filter(|table| table.exported) {
-        for column in table.columns.iter().filter(|column| is_secret_name(column)) {
-            if !selectors.iter().any(|s| s.matches_column(table, column)) {
-                names.insert(format!("{}.{}", quote(&table.table), quote(column)));
-            }
-        }
-    }
-    let names: Vec<String> = names.into_iter().take(MAX_REPORTED).collect();
-    (!names.is_empty()).then(|| {
-        let advice = format!(
-            "access requests export columns that look like secrets: {}. Add them to the target's withhold list",
-            names.join(", ")
-        );
-        Finding::new(Severity::Advice, advice)
-    })
+/// Reports an entry that cannot match.
+#[must_use]
+pub fn check(entries: &[String], layout: &Layout, catalog: &[TableColumns]) -> Option<Finding> {
+    let failure = resolve(entries, layout, catalog).err()?;
+    Some(Finding::new(Severity::Blocking, failure.detail))
 }
 
 /// Quotes a table or column name if an entry would otherwise split it.

@@ -97,7 +97,8 @@ impl StepView {
         counts.unwrap_or_default()
     }
 
-    /// Returns the exported columns and fields whose names suggest a secret.
+    /// Returns the exported columns and fields whose names suggest a secret. Only the stored
+    /// exports of earlier releases have any.
     pub fn possible_secrets(&self) -> Vec<String> {
         let names = self.evidence.as_ref().and_then(Evidence::possible_secrets);
         names.unwrap_or_default()

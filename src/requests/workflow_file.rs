@@ -319,6 +319,9 @@ pub struct Target {
     /// Columns and fields that are kept out of exports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub withhold: Vec<String>,
+    /// Columns and fields that are exported although they are named like secrets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disclose: Vec<String>,
     #[serde(default, skip_serializing_if = "TargetLogin::is_unset")]
     pub login: TargetLogin,
     pub system: System,
@@ -343,10 +346,13 @@ impl Target {
     #[must_use]
     pub fn rules_digest(&self) -> String {
         let mut rules = self.system.rules(|store| json!(store.stable_identity()));
-        // Open requests must be exported again when the list changes, or they would keep a newly
+        // Open requests must be exported again when a list changes, or they would keep a newly
         // withheld value.
         if !self.withhold.is_empty() {
             rules = json!({"rules": rules, "withhold": self.withhold});
+        }
+        if !self.disclose.is_empty() {
+            rules = json!({"rules": rules, "disclose": self.disclose});
         }
         let digest = Sha256::digest(rules.to_string());
         hex::encode(&digest[..16])

@@ -452,6 +452,7 @@ mod tests {
             settle_seconds: 0,
             residue_days: Some(2),
             withhold: Vec::new(),
+            disclose: Vec::new(),
             login: Default::default(),
             system: System::Redis {
                 keys: Vec::new(),

@@ -59,6 +59,7 @@ mod tests {
                 settle_seconds,
                 residue_days: None,
                 withhold: Vec::new(),
+                disclose: Vec::new(),
                 login: Default::default(),
                 system: System::Redis {
                     managed: false,

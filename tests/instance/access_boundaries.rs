@@ -63,6 +63,7 @@ pub fn worker_connector(fixture: &Fixture, node: &Node, rules: &str) -> Box<dyn 
         settle_seconds: 0,
         residue_days: None,
         withhold: Vec::new(),
+        disclose: Vec::new(),
         login: Default::default(),
         system: System::PostgreSql {
             store: Some(store),

@@ -170,6 +170,7 @@ async fn opt_out(node: &Node, name: &str, column: &str) {
         settle_seconds: 0,
         residue_days: None,
         withhold: Vec::new(),
+        disclose: Vec::new(),
         login: Default::default(),
         system: System::PostgreSql {
             store: None,

@@ -127,11 +127,9 @@ async fn export_contains_all_subject_data_and_erases_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn archive_withholds_secrets_and_lists_omissions() {
-    let mut accounts = shop_target();
-    accounts["withhold"] = json!(["customers.password_hash"]);
     let mut tokens = cache_target(0);
     tokens["withhold"] = json!(["*"]);
-    let fixture = WorkerFixture::new(1, &json!([accounts, tokens])).await;
+    let fixture = WorkerFixture::new(1, &json!([shop_target(), tokens])).await;
     let mut config: Value =
         serde_json::from_slice(&std::fs::read(&fixture.config_path).unwrap()).unwrap();
     config["acceptedOmissions"].as_array_mut().unwrap().push(
@@ -156,11 +154,6 @@ async fn archive_withholds_secrets_and_lists_omissions() {
     let mut client = fixture.gateway_client();
     let path = submit_access_request(&mut client, &subject).await;
     wait_for_export(&mut client, &path).await;
-    let request = client.get(&path).await.body;
-    let mut steps = request["steps"].as_array().unwrap().iter();
-    let step = steps.find(|step| step["target"] == "shop").unwrap();
-    assert_eq!(step["possibleSecrets"], json!(["customers.ssn"]));
-
     let archive = client.get(&format!("{path}/archive")).await.bytes;
     let text = |name: &str| String::from_utf8(read_archive_file(&archive, name)).unwrap();
     for name in zip::ZipArchive::new(Cursor::new(&archive))
@@ -174,6 +167,7 @@ async fn archive_withholds_secrets_and_lists_omissions() {
     }
     let customer = &read_archive_records(&archive, "shop/customers.json")[0];
     assert_eq!(customer["password_hash"], json!({"withheld": true}));
+    assert_eq!(customer["ssn"], json!({"withheld": true}));
     assert!(text("shop/shop.html").contains("<td><em>withheld</em></td>"));
     let index = text("index.html");
     for expected in [

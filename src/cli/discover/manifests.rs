@@ -110,6 +110,7 @@ fn resolve(target: &Target) -> anyhow::Result<workflow_file::Target> {
         settle_seconds: 0,
         residue_days: target.residue_days,
         withhold: target.withhold.clone(),
+        disclose: target.disclose.clone(),
         login: Default::default(),
         system: target
             .system(store, &[])

@@ -103,13 +103,8 @@ fn line_at(text: &str, line: usize) -> &str {
     text.lines().nth(line - 1).unwrap_or_default()
 }
 
-/// Adds lines to the end of a list in `parent`. `sibling` is a field that it always has.
-fn append(
-    text: &str,
-    parent: &Located,
-    (list, sibling): (&str, &str),
-    lines: &[String],
-) -> anyhow::Result<String> {
+/// Adds lines to the end of a list in `parent`.
+fn append(text: &str, parent: &Located, list: &str, lines: &[String]) -> anyhow::Result<String> {
     if lines.is_empty() {
         return Ok(text.to_owned());
     }
@@ -137,7 +132,7 @@ fn append(
                 .map_or(0, |(index, _)| index + 1);
         end..end
     };
-    match (parent.position(list), first_item, parent.position(sibling)) {
+    match (parent.position(list), first_item, parent.position("erase")) {
         (Some(list), Some(item), _) if list.is_block => Ok(replace_lines(
             text,
             end(list),
@@ -173,7 +168,7 @@ fn append_proposals(
 ) -> anyhow::Result<String> {
     let mut updated = text.to_owned();
     for (list, lines) in draft.format_lists(text) {
-        updated = append(&updated, &locate(&updated)?, (list, "erase"), &lines)?;
+        updated = append(&updated, &locate(&updated)?, list, &lines)?;
     }
     Ok(updated)
 }
@@ -195,13 +190,7 @@ pub fn apply(
             }),
         )
     };
-    let withheld = draft.format_withheld(&target.spec.withhold);
-    let mut text = append(
-        manifests,
-        &Located::find_target(manifests, target)?,
-        ("withhold", "type"),
-        &withheld,
-    )?;
+    let mut text = manifests.to_owned();
     let (Some(source), Some(file)) = (&target.source, &target.rules_file) else {
         let (rules, entries) = (
             target.resolved.table_rules().len(),

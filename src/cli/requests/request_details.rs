@@ -111,8 +111,7 @@ pub fn secret_warnings(request: &Request) -> String {
         .filter(|s| !s.possible_secrets.is_empty())
     {
         out.push_line(format!(
-            "warning: the export of target {} may contain secrets: {}. Remove these fields before you deliver the export, and add them to \
-             `withhold` in the target's configuration",
+            "warning: the export of target {} may contain secrets: {}. Remove these fields before you deliver the export",
             step.target,
             step.possible_secrets.join(", ")
         ));

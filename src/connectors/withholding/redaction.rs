@@ -11,7 +11,7 @@ use domicile_erasure::withhold::{Cursor, WILDCARD, matches};
 use domicile_requests::export_omissions::withheld_marker;
 
 /// Moves the cursors into the field `name`, and drops those that do not match it.
-fn descend<'a>(cursors: &[Cursor<'a>], name: &str) -> Vec<Cursor<'a>> {
+pub fn descend<'a>(cursors: &[Cursor<'a>], name: &str) -> Vec<Cursor<'a>> {
     let mut next = Vec::new();
     for &Cursor { entry, rest } in cursors {
         let mut advance = |names: usize| {

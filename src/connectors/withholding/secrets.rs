@@ -1,72 +1,131 @@
-//! Recognizes columns and fields in a data subject's export whose names suggest a password, token,
-//! government ID or account number.
+//! Withholds the columns and fields in a data subject's export whose names suggest a password, token,
+//! government ID or account number, unless the target's `disclose` list selects them.
 //!
-//! Each such field is reported as a path that the user can add to the `withhold` list, which keeps
-//! fields out of exports. The reported paths are stored in the evidence (the stored summary of the
-//! export), so they must not contain personal data.
+//! Each withheld field is counted under a path that the user can add to that list. The paths are
+//! stored in the evidence (the stored summary of the export), so they must not contain personal
+//! data.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::redaction::embedded_json;
+use super::redaction::{descend, embedded_json};
 use domicile_api::table_name::split;
 use domicile_erasure::secret_names::is_secret_name;
-use domicile_erasure::withhold::{Layout, MAX_REPORTED, WILDCARD, quote};
+use domicile_erasure::withhold::{Cursor, Layout, Selector, WILDCARD, cursors, quote};
+use domicile_requests::export_omissions::withheld_marker;
 use domicile_requests::model::Identifiers;
 
 const MAX_NAME_LENGTH: usize = 48;
 /// A name with more digits is likely to contain an ID.
 const MAX_NAME_DIGITS: usize = 3;
+/// Bounds the size of the evidence. Further fields are counted under [`OTHER_FIELDS`].
+const MAX_NAMED_FIELDS: usize = 30;
+const OTHER_FIELDS: &str = "*.*";
 
-/// Collects the possible secrets that one export discloses.
-pub struct SecretScanner<'a> {
+/// Withholds the secrets of one export.
+pub struct SecretRedactor<'a> {
     layout: &'a Layout,
+    disclosed: &'a [Selector<'a>],
     /// The data subject's identifiers, which must not appear in a reported name.
     subject: &'a Identifiers,
-    /// The `withhold` entries that would cover the possible secrets.
-    pub found: BTreeSet<String>,
+    /// The number of withheld values, by the `disclose` entry that would select them.
+    pub counts: BTreeMap<String, u64>,
 }
 
-impl<'a> SecretScanner<'a> {
-    /// Returns a scanner for the export of `subject`.
-    pub fn new(layout: &'a Layout, subject: &'a Identifiers) -> Self {
+impl<'a> SecretRedactor<'a> {
+    pub fn new(
+        layout: &'a Layout,
+        disclosed: &'a [Selector<'a>],
+        subject: &'a Identifiers,
+    ) -> Self {
         Self {
             layout,
+            disclosed,
             subject,
-            found: BTreeSet::new(),
+            counts: BTreeMap::new(),
         }
     }
 
-    /// Scans a record after redaction.
-    pub fn scan(&mut self, collection: &str, record: &Value) {
-        self.scan_value(collection, &[], record);
+    /// Returns whether [`Self::redact_record`] withholds the value at `field`.
+    pub fn covers(&self, collection: &str, field: &[&str]) -> bool {
+        let mut disclosed = cursors(self.disclosed, self.layout, collection);
+        for name in field {
+            disclosed = descend(&disclosed, name);
+            if is_secret_name(name) && !is_selected(&disclosed) {
+                return true;
+            }
+        }
+        false
     }
 
-    fn scan_value(&mut self, collection: &str, path: &[&str], value: &Value) {
+    /// Puts a marker in place of each secret.
+    pub fn redact_record(&mut self, collection: &str, record: &mut Value) {
+        let disclosed = cursors(self.disclosed, self.layout, collection);
+        self.redact(collection, &[], record, &disclosed);
+    }
+
+    /// Redacts the value at `path`, and returns whether it has changed.
+    fn redact(
+        &mut self,
+        collection: &str,
+        path: &[&str],
+        value: &mut Value,
+        disclosed: &[Cursor<'_>],
+    ) -> bool {
+        if is_selected(disclosed) || !discloses_data(value) {
+            return false;
+        }
+        if path.last().is_some_and(|name| is_secret_name(name)) {
+            *value = withheld_marker();
+            self.count(collection, path);
+            return true;
+        }
+        let mut changed = false;
         match value {
             Value::Object(fields) => {
+                // A Redis hash with a binary field name is a list of `{"name": N, "value": V}`.
+                let is_pair = *self.layout == Layout::Keys;
+                let pair_name = fields
+                    .get("name")
+                    .filter(|_| is_pair)
+                    .and_then(Value::as_str);
+                let secret_name = pair_name
+                    .filter(|name| is_secret_name(name))
+                    .map(str::to_owned);
                 for (name, value) in fields {
+                    let name = secret_name
+                        .as_ref()
+                        .filter(|_| name == "value")
+                        .unwrap_or(name);
                     let path = [path, &[name.as_str()]].concat();
-                    if !is_secret_name(name) {
-                        self.scan_value(collection, &path, value);
-                    } else if discloses_data(value) && self.found.len() < MAX_REPORTED {
-                        self.found.insert(self.entry(collection, &path));
-                    }
+                    changed |= self.redact(collection, &path, value, &descend(disclosed, name));
                 }
             }
             Value::Array(items) => {
                 for item in items {
-                    self.scan_value(collection, path, item);
+                    changed |= self.redact(collection, path, item, disclosed);
                 }
             }
             Value::String(text) => {
-                if let Some(json) = embedded_json(text) {
-                    self.scan_value(collection, path, &json);
+                if let Some(mut json) = embedded_json(text)
+                    && self.redact(collection, path, &mut json, disclosed)
+                {
+                    *text = json.to_string();
+                    changed = true;
                 }
             }
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
         }
+        changed
+    }
+
+    fn count(&mut self, collection: &str, path: &[&str]) {
+        let mut entry = self.entry(collection, path);
+        if self.counts.len() >= MAX_NAMED_FIELDS && !self.counts.contains_key(&entry) {
+            OTHER_FIELDS.clone_into(&mut entry);
+        }
+        *self.counts.entry(entry).or_default() += 1;
     }
 
     /// Writes a path as an entry. The keys of a map can be personal data, so only the outermost and
@@ -99,6 +158,10 @@ impl<'a> SecretScanner<'a> {
             && !identifiers.any(|value| lowercase.contains(&value));
         String::from(if plain { name } else { WILDCARD })
     }
+}
+
+fn is_selected(cursors: &[Cursor<'_>]) -> bool {
+    cursors.iter().any(|cursor| cursor.rest.is_empty())
 }
 
 /// Returns whether a value has content beyond nulls and booleans. The marker of a withheld value is

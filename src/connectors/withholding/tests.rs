@@ -1,4 +1,4 @@
-//! Tests for withholding values from exports and for detecting possible secrets.
+//! Tests for withholding values from exports and for recognizing secrets.
 
 use serde_json::json;
 
@@ -201,23 +201,40 @@ fn secrets_are_recognized_by_name() {
 }
 
 #[test]
-fn scanner_reports_field_names_without_personal_data() {
+fn secrets_are_counted_under_names_without_personal_data() {
     let subject: Identifiers = [("login", "Ada")].into_iter().collect();
-    let mut scanner = SecretScanner::new(&Layout::Tables, &subject);
-    let row = json!({
-        "password_hash": "h", "ssn": marker(), "pin": null, "has_password": true,
-        "settings": r#"{"grace": {"api_key": "k"}}"#,
-        "a": {"token:grace@example.com": "t"}, "b": {"token_ada": "t"}, "c": [{"token_20417": "t"}],
+    let mut secrets = SecretRedactor::new(&Layout::Tables, &[], &subject);
+    let mut row = json!({
+        "password_hash": "s3cr3t", "ssn": marker(), "pin": null, "has_password": true,
+        "settings": r#"{"grace": {"api_key": "s3cr3t"}}"#,
+        "a": {"token:grace@example.com": "s3cr3t"}, "b": {"token_ada": "s3cr3t"}, "c": [{"token_20417": "s3cr3t"}],
     });
-    scanner.scan("shop.customer", &row);
+    secrets.redact_record("shop.customer", &mut row);
+    assert!(!row.to_string().contains("s3cr3t"), "{row}");
     assert_eq!(
-        Vec::from_iter(scanner.found),
-        [
-            "customer.a.*",
-            "customer.b.*",
-            "customer.c.*",
-            "customer.password_hash",
-            "customer.settings.*.api_key"
-        ]
+        json!(secrets.counts),
+        json!({"customer.a.*": 1, "customer.b.*": 1, "customer.c.*": 1, "customer.password_hash": 1, "customer.settings.*.api_key": 1})
+    );
+}
+
+#[test]
+fn secrets_are_withheld_beyond_the_number_that_is_named() {
+    let subject = Identifiers::default();
+    let mut secrets = SecretRedactor::new(&Layout::Tables, &[], &subject);
+    let mut row: Value = (0..40).map(|n| (format!("token_{n}"), "s3cr3t")).collect();
+    secrets.redact_record("customer", &mut row);
+    assert!(!row.to_string().contains("s3cr3t"), "{row}");
+    assert_eq!((secrets.counts.len(), secrets.counts["*.*"]), (31, 10));
+}
+
+#[test]
+fn secret_in_a_list_of_hash_fields_is_withheld() {
+    let subject = Identifiers::default();
+    let mut key =
+        json!({"value": [{"name": "pin", "value": "1"}, {"name": "theme", "value": "dark"}]});
+    SecretRedactor::new(&Layout::Keys, &[], &subject).redact_record("keys", &mut key);
+    assert_eq!(
+        key["value"],
+        json!([{"name": "pin", "value": marker()}, {"name": "theme", "value": "dark"}])
     );
 }

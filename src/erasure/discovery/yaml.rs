@@ -90,10 +90,6 @@ spec:
             ("PostgreSQL", "postgresql")
         };
         lines.push(format!("  workers:\n    pools:\n    - {{region: {region}, min: 1, max: 4}}\n  targets:\n  - name: {name}\n    type: {kind}"));
-        if !self.withhold.is_empty() {
-            lines.push("    # These columns are named like secrets, so exports omit their values.\n    withhold:".into());
-            lines.extend(indent(4, &self.format_withheld(&[])));
-        }
         lines.push(match settings.store {
 Some(_) => format!("    {field}:\n      storeRef: {{name: {store}}}"),
 None => format!("    region: {region}\n    {field}:\n      urlFrom: {{secretKeyRef: {{name: {PLACEHOLDER}, key: url}}}}"),
@@ -166,16 +162,6 @@ count => format!("Up to {MAX_ROWS} rows each of {count} of the {} tables were re
         lines.extend(resolution.columns.keys().map(|name| quote(name)).map(|column| format!(
 "{prefix}resolve: {{target: {target}, table: {table}, where: {{{column}: email}}, compare: [{{column: {column}, like: CaseInsensitive}}], yields: {yields}}}")));
         lines
-    }
-
-    /// Returns the items to add to a target's `withhold`.
-    #[must_use]
-    pub fn format_withheld(&self, existing: &[String]) -> Vec<String> {
-        self.withhold
-            .iter()
-            .filter(|name| !existing.contains(name))
-            .map(|name| format!("- {}", quote(name)))
-            .collect()
     }
 
     /// Returns the lines of `erase` and `dataMap`, without the questions that `existing` already has as comments.

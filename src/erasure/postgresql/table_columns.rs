@@ -1,6 +1,5 @@
 //! Reads the column names of the PostgreSQL tables that are exported for access requests. They are
-//! used to validate the `withhold` setting (the columns to keep out of exports), and to report
-//! columns that may hold secrets.
+//! used to validate the `withhold` and `disclose` settings (the columns to keep out of exports, or in them).
 
 use tokio_postgres::types::Type;
 

@@ -98,8 +98,8 @@ pub struct Step {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>, required = false)]
     pub evidence: Option<serde_json::Map<String, Value>>,
-    /// Exported columns and fields whose names suggest a secret, such as a password hash. Review them before you deliver the
-    /// archive, and add them to the target's `withhold` list to exclude them from future exports.
+    /// Exported columns and fields whose names suggest a secret, such as a password hash. Only an export that an earlier release
+    /// made has any. Review them before you deliver the archive.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub possible_secrets: Vec<String>,

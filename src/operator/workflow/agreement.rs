@@ -77,6 +77,10 @@ pub fn spec_digests(spec: &RightsWorkflowSpec) -> BTreeMap<String, String> {
             ),
         );
         add(
+            path("disclose"),
+            json!((!t.disclose.is_empty()).then_some(&t.disclose)),
+        );
+        add(
             path("manual.kinds"),
             json!(t.manual.as_ref().map(|m| &m.kinds)),
         );

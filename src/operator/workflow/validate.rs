@@ -470,6 +470,7 @@ fn resolve_target(
         settle_seconds: target.settle_seconds.unwrap_or(default_settle_seconds),
         residue_days: target.residue_days,
         withhold: target.withhold.clone(),
+        disclose: target.disclose.clone(),
         login: target.login(),
         system,
     }))

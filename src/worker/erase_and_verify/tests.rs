@@ -198,6 +198,7 @@ async fn run_with_lease(
         settle_seconds: 0,
         residue_days: None,
         withhold: Vec::new(),
+        disclose: Vec::new(),
         login: Default::default(),
         system: System::Redis {
             keys: Vec::new(),

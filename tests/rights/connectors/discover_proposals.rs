@@ -135,7 +135,7 @@ async fn update_adds_only_what_is_new_and_keeps_decisions_and_comments() {
         .unwrap();
     assert_keeps_lines(decided.split_once('\n').unwrap().1, &accepted);
     assert!(
-        accepted.contains("- tokens.secret") && !accepted.contains("- {table: flags, follow"),
+        accepted.contains("table: tokens") && !accepted.contains("- {table: flags, follow"),
         "{accepted}"
     );
     assert_eq!(

@@ -234,6 +234,7 @@ impl KafkaFixture {
             settle_seconds: 0,
             residue_days: None,
             withhold: Vec::new(),
+            disclose: Vec::new(),
             login: Default::default(),
             system: System::Kafka(KafkaCluster {
                 brokers: vec![format!("{}:{port}", self.server.address)],

@@ -53,6 +53,7 @@ impl LoginFixture {
             settle_seconds: 0,
             residue_days: None,
             withhold: Vec::new(),
+            disclose: Vec::new(),
             login: serde_json::from_value(login).unwrap(),
             system,
         };

@@ -172,6 +172,7 @@ pub fn target(erase: Vec<CollectionErasure>) -> Target {
         settle_seconds: 0,
         residue_days: None,
         withhold: Vec::new(),
+        disclose: Vec::new(),
         login: Default::default(),
         system: System::MongoDb { erase },
     }

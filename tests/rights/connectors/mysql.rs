@@ -92,6 +92,7 @@ pub fn target(name: &str, erase: Vec<TableErasure>) -> Target {
         settle_seconds: 0,
         residue_days: None,
         withhold: Vec::new(),
+        disclose: Vec::new(),
         login: Default::default(),
         system: System::MySql {
             erase,

@@ -217,6 +217,7 @@ pub fn target(name: &str, stream: &str, subjects: &[&str]) -> Target {
         settle_seconds: 0,
         residue_days: None,
         withhold: Vec::new(),
+        disclose: Vec::new(),
         login: Default::default(),
         system: System::Nats {
             stream: stream.into(),

@@ -24,6 +24,7 @@ pub fn target_in(store: ObjectStore) -> Target {
         settle_seconds: 0,
         residue_days: None,
         withhold: Vec::new(),
+        disclose: Vec::new(),
         login: Default::default(),
         system: System::S3(ObjectStore {
             prefixes: to_strings(&PREFIXES),

@@ -57,6 +57,7 @@ pub fn target(name: &str, rules: &[IndexErasure]) -> Target {
         settle_seconds: 0,
         residue_days: None,
         withhold: Vec::new(),
+        disclose: Vec::new(),
         login: Default::default(),
         system: System::OpenSearch { erase },
     }

@@ -104,6 +104,7 @@ pub fn target(name: &str, store: Option<StoreDatabase>, erase: Vec<TableErasure>
         settle_seconds: 0,
         residue_days: None,
         withhold: Vec::new(),
+        disclose: Vec::new(),
         login: Default::default(),
         system: System::PostgreSql {
             store,

@@ -83,6 +83,7 @@ fn assert_check_covers_withhold_and_unknown_fields(job: &CiJob, draft: &str) {
     for (field, entry, status, expected) in [
         ("withhold", "users.email", 0, "no drift"),
         ("withhold", "users.pin", 3, "withhold entry users.pin"),
+        ("disclose", "users.pin", 3, "entry users.pin"),
         ("withold", "users.email", 3, "withold: unknown field"),
     ] {
         let mut workflow: Value = serde_yaml::from_str(draft).unwrap();

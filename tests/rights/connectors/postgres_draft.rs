@@ -157,7 +157,6 @@ async fn active_rules_change_no_row_of_another_subject() {
         list_tables(&draft, false),
         "addresses friendships mentions sales tickets users"
     );
-    assert_eq!(draft.withhold, ["users.password"]);
     assert_eq!(draft.rules()[0].clear_with["password"], "{random}");
     let yaml = draft.to_yaml(&WorkflowSettings::default());
     for entry in [

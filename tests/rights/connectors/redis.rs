@@ -201,6 +201,7 @@ pub fn target(name: &str, keys: &[&str]) -> Target {
         settle_seconds: 0,
         residue_days: None,
         withhold: Vec::new(),
+        disclose: Vec::new(),
         login: Default::default(),
         system: System::Redis {
             managed: false,

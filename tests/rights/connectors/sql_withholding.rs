@@ -1,7 +1,6 @@
-//! Tests `withhold` and the detection of secrets against the catalogs of PostgreSQL and MariaDB.
+//! Tests `withhold` and `disclose` against the catalogs of PostgreSQL and MariaDB.
 
 use domicile::connectors::{Connector, FailureReason};
-use domicile::requests::model::Severity;
 use serde_json::json;
 
 use super::postgres::rule;
@@ -9,37 +8,48 @@ use super::suite::{ExportItem, TEST_LIMITS, export, export_ok, identifiers, with
 use super::{mysql, postgres};
 
 const SCHEMA_SQL: &str = "
-    CREATE TABLE customer (id int PRIMARY KEY, password_hash text, ssn text, settings json);
+    CREATE TABLE customer (id int PRIMARY KEY, password_hash text(1000000), ssn text, settings json);
     CREATE TABLE device (id int PRIMARY KEY, owner int, fingerprint text, FOREIGN KEY (owner) REFERENCES customer (id) ON DELETE CASCADE);
     INSERT INTO customer VALUES (1, 'not-a-real-hash', '000-00-0000', '{\"api_key\": \"not-a-real-key\", \"theme\": \"dark\"}');
     INSERT INTO device VALUES (7, 1, 'not-a-real-fingerprint')";
 
-async fn secret_advice(connector: &dyn Connector) -> Vec<String> {
-    let findings = connector.check().await.unwrap().into_iter();
-    let advice =
-        findings.filter(|f| f.severity == Severity::Advice && f.detail.contains("secrets"));
-    advice.map(|finding| finding.detail).collect()
-}
-
-async fn assert_secrets_are_flagged_until_withheld(
+async fn assert_secrets_are_withheld_unless_disclosed(
     connect: impl Fn(&[&str]) -> Box<dyn Connector>,
     execute: impl AsyncFn(&str),
 ) {
     let subject = identifiers(&[("id", "1")]);
-    let unfiltered = connect(&[]);
-    let (evidence, _) = export_ok(&*unfiltered, &subject).await;
+    let (evidence, items) = export_ok(&*connect(&[]), &subject).await;
     assert_eq!(
-        evidence["possibleSecrets"],
-        json!([
-            "customer.password_hash",
-            "customer.settings.api_key",
-            "customer.ssn"
-        ])
+        evidence["withheld"],
+        json!({"customer.password_hash": 1, "customer.settings.api_key": 1, "customer.ssn": 1})
     );
-    let advice = secret_advice(&*unfiltered).await.concat();
+    let text = format!("{items:?}");
+    for secret in ["not-a-real-hash", "000-00-0000", "not-a-real-key"] {
+        assert!(!text.contains(secret), "{text}");
+    }
+
+    let disclosing = connect(&["!customer.ssn", "!customer.settings.api_key"]);
+    let (evidence, items) = export_ok(&*disclosing, &subject).await;
+    assert_eq!(evidence["withheld"], json!({"customer.password_hash": 1}));
+    let text = format!("{items:?}");
     assert!(
-        advice.contains("secrets: customer.password_hash, customer.ssn. "),
-        "{advice}"
+        text.contains("000-00-0000") && text.contains("not-a-real-key"),
+        "{text}"
+    );
+
+    // A value of this length is exported as a file.
+    execute("UPDATE customer SET password_hash = repeat('not-a-real-hash', 350000)").await;
+    let (_, items) = export_ok(&*connect(&[]), &subject).await;
+    assert!(
+        !items
+            .iter()
+            .any(|item| matches!(item, ExportItem::File(..)))
+    );
+    let (_, items) = export_ok(&*connect(&["!customer.password_hash"]), &subject).await;
+    assert!(
+        items
+            .iter()
+            .any(|item| matches!(item, ExportItem::File(..)))
     );
 
     // No rule lists `device`: only the cascade reaches it.
@@ -49,9 +59,7 @@ async fn assert_secrets_are_flagged_until_withheld(
         "customer.settings.api_key",
         "device.fingerprint",
     ]);
-    let (evidence, items) = export_ok(&*filtered, &subject).await;
-    assert_eq!(evidence.get("possibleSecrets"), None);
-    assert_eq!(secret_advice(&*filtered).await, [""; 0]);
+    let (_, items) = export_ok(&*filtered, &subject).await;
     let [ExportItem::Record(_, row), ExportItem::Record(_, device)] = &items[..] else {
         panic!("{items:?}");
     };
@@ -83,23 +91,24 @@ fn postgres_connector(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn postgresql_secrets_are_flagged_until_withheld() {
-    let fixture = postgres::postgres_with_schema(SCHEMA_SQL).await;
+async fn postgresql_secrets_are_withheld_unless_disclosed() {
+    let fixture =
+        postgres::postgres_with_schema(&SCHEMA_SQL.replace("text(1000000)", "text")).await;
     let connect = |withhold: &[&str]| postgres_connector(&fixture, withhold);
-    assert_secrets_are_flagged_until_withheld(connect, async |sql| {
+    assert_secrets_are_withheld_unless_disclosed(connect, async |sql| {
         fixture.server.execute(sql).await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mariadb_secrets_are_flagged_until_withheld() {
+async fn mariadb_secrets_are_withheld_unless_disclosed() {
     let fixture = mysql::MariaDbFixture::with_schema(&[], SCHEMA_SQL).await;
     let connect = |withhold: &[&str]| {
         let target = mysql::target("shop", vec![rule("customer", "id", "id", &[])]);
         fixture.connector_for_target(&with_withhold(target, withhold))
     };
-    assert_secrets_are_flagged_until_withheld(connect, async |sql| {
+    assert_secrets_are_withheld_unless_disclosed(connect, async |sql| {
         fixture.server.execute(sql).await;
     })
     .await;
@@ -114,10 +123,8 @@ async fn checks_cascading_partition_under_parent_name() {
          CREATE TABLE staff (password text)",
     )
     .await;
-    let advice = secret_advice(&*postgres_connector(&fixture, &[]))
-        .await
-        .concat();
-    assert!(advice.contains("secrets: login.token. "), "{advice}");
+    let by_parent = postgres_connector(&fixture, &["login.token"]);
+    export_ok(&*by_parent, &identifiers(&[("id", "1")])).await;
     let by_partition = postgres_connector(&fixture, &["login_all.token"]);
     let (result, _) = export(&*by_partition, &identifiers(&[("id", "1")]), usize::MAX).await;
     assert_eq!(result.unwrap_err().reason, FailureReason::Missing);
@@ -131,10 +138,8 @@ async fn checks_partition_with_own_foreign_key_under_parent_name() {
          CREATE TABLE login_all PARTITION OF login (FOREIGN KEY (owner) REFERENCES customer ON DELETE CASCADE) DEFAULT",
     )
     .await;
-    let advice = secret_advice(&*postgres_connector(&fixture, &[]))
-        .await
-        .concat();
-    assert!(advice.contains("secrets: login.token. "), "{advice}");
+    let by_parent = postgres_connector(&fixture, &["login.token"]);
+    export_ok(&*by_parent, &identifiers(&[("id", "1")])).await;
     let by_partition = postgres_connector(&fixture, &["login_all.token"]);
     let (result, _) = export(&*by_partition, &identifiers(&[("id", "1")]), usize::MAX).await;
     assert_eq!(result.unwrap_err().reason, FailureReason::Missing);
@@ -143,28 +148,28 @@ async fn checks_partition_with_own_foreign_key_under_parent_name() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entry_for_partitioned_table_applies_to_listed_partition() {
     let fixture = postgres::postgres_with_schema(
-        "CREATE TABLE person (id int, ssn text) PARTITION BY LIST (id);
+        "CREATE TABLE person (id int, score text) PARTITION BY LIST (id);
          CREATE TABLE customer PARTITION OF person DEFAULT;
-         INSERT INTO person VALUES (1, '000-00-0000')",
+         INSERT INTO person VALUES (1, 'low')",
     )
     .await;
-    let connector = postgres_connector(&fixture, &["person.ssn"]);
+    let connector = postgres_connector(&fixture, &["person.score"]);
     let (_, items) = export_ok(&*connector, &identifiers(&[("id", "1")])).await;
     let [ExportItem::Record(_, row)] = &items[..] else {
         panic!("{items:?}");
     };
-    assert_eq!(*row, json!({"id": 1, "ssn": {"withheld": true}}));
-    assert_eq!(secret_advice(&*connector).await, [""; 0]);
+    assert_eq!(*row, json!({"id": 1, "score": {"withheld": true}}));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mariadb_secrets_are_flagged_in_cascading_tables() {
+async fn mariadb_secrets_are_withheld_in_cascading_tables() {
     let schema = "CREATE TABLE customer (id int PRIMARY KEY);
          CREATE TABLE login (id int PRIMARY KEY, owner int, token text, FOREIGN KEY (owner) REFERENCES customer (id) ON DELETE CASCADE);
-         CREATE TABLE staff (password text)";
+         INSERT INTO customer VALUES (1);
+         INSERT INTO login VALUES (7, 1, 'not-a-real-token')";
     let fixture = mysql::MariaDbFixture::with_schema(&[], schema).await;
     let target = mysql::target("shop", vec![rule("customer", "id", "id", &[])]);
-    let connector = fixture.connector_for_target(&with_withhold(target, &[]));
-    let advice = secret_advice(&*connector).await.concat();
-    assert!(advice.contains("secrets: login.token. "), "{advice}");
+    let connector = fixture.connector_for_target(&target);
+    let (evidence, _) = export_ok(&*connector, &identifiers(&[("id", "1")])).await;
+    assert_eq!(evidence["withheld"], json!({"login.token": 1}));
 }

@@ -227,6 +227,7 @@ async fn expect_check_failure(
         settle_seconds: 0,
         residue_days: None,
         withhold: Vec::new(),
+        disclose: Vec::new(),
         login: Default::default(),
         system,
     };

@@ -53,6 +53,7 @@ pub fn target(url: &str) -> Target {
         settle_seconds: 0,
         residue_days: None,
         withhold: Vec::new(),
+        disclose: Vec::new(),
         login: Default::default(),
         system: System::Webhook(Service {
             erase_url: format!("{url}/erase"),

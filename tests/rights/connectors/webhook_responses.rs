@@ -445,16 +445,25 @@ async fn streams_ndjson_export() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn withholds_fields_of_export() {
-    let line = r#"{"collection": "user", "record": {"pin": "1234", "token": "t"}}"#;
+    let line = r#"{"collection": "user", "record": {"iban": "i", "score": 1, "token": "t"}}"#;
     let service = FakeService::new(move |_| (200, format!("{line}\n{{\"end\": true}}"))).await;
-    let connector = service.connector_with(|target| target.withhold = vec!["user.pin".into()]);
+    let connector = service.connector_with(|target| {
+        target.withhold = vec!["user.score".into()];
+        target.disclose = vec!["user.iban".into()];
+    });
     let (subjects, mut writer) = ([test_subject(1)], CollectingWriter::default());
     let evidence = connector
         .export(as_subjects(&subjects)[0], &mut writer)
         .await
         .unwrap();
-    assert_eq!(writer.0, [r#"user {"pin":{"withheld":true},"token":"t"}"#]);
-    assert_eq!(evidence["possibleSecrets"], json!(["user.token"]));
+    assert_eq!(
+        writer.0,
+        [r#"user {"iban":"i","score":{"withheld":true},"token":{"withheld":true}}"#]
+    );
+    assert_eq!(
+        evidence["withheld"],
+        json!({"user.score": 1, "user.token": 1})
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

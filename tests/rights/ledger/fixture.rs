@@ -428,6 +428,7 @@ pub fn target(name: &str, regions: &[&str]) -> Target {
         settle_seconds: 0,
         residue_days: None,
         withhold: Vec::new(),
+        disclose: Vec::new(),
         login: Default::default(),
         system: System::PostgreSql {
             store: None,

@@ -1,4 +1,4 @@
-//! Conformance tests for `withhold`.
+//! Conformance tests for `withhold` and `disclose`.
 
 use domicile::connectors::FailureReason;
 use domicile::requests::model::Severity;
@@ -17,10 +17,24 @@ pub fn secret_document(repeats: usize) -> String {
     )
 }
 
-/// Returns the target with these `withhold` entries.
-pub fn with_withhold(target: Target, entries: &[&str]) -> Target {
-    let withhold = entries.iter().map(|entry| (*entry).to_owned()).collect();
-    Target { withhold, ..target }
+/// Returns the target with these `withhold` entries. Those that start with `!` go into `disclose`.
+pub fn with_withhold(mut target: Target, entries: &[&str]) -> Target {
+    for entry in entries {
+        match entry.strip_prefix('!') {
+            Some(entry) => target.disclose.push(entry.to_owned()),
+            None => target.withhold.push((*entry).to_owned()),
+        }
+    }
+    target
+}
+
+/// Returns whether a record has the secret in a field `pin`, even in JSON that is stored as text.
+fn has_pin(item: &ExportItem) -> bool {
+    let ExportItem::Record(_, record) = item else {
+        return false;
+    };
+    let text = record.to_string().replace(['\\', ' '], "");
+    text.contains(&format!(r#""pin":"{SECRET}"#))
 }
 
 fn has_secret(item: &ExportItem) -> bool {
@@ -44,13 +58,24 @@ pub async fn withheld_values_are_not_exported<F: TargetFixture>() {
     ] {
         fixture.seed(&subject).await;
         let entries = fixture.seed_secret(&subject, repeats).await;
-        let (_, unfiltered) = export_ok(&*connect(&[]), &subject).await;
+        let disclosed: Vec<String> = entries.iter().map(|entry| format!("!{entry}")).collect();
+        let disclosed: Vec<&str> = disclosed.iter().map(String::as_str).collect();
+        let (_, unfiltered) = export_ok(&*connect(&disclosed), &subject).await;
         assert!(
             unfiltered.iter().any(has_secret),
             "the secret was not seeded"
         );
 
-        let (evidence, items) = export_ok(&*connect(entries), &subject).await;
+        if repeats == 1 && entries != ["*"] {
+            let (evidence, by_default) = export_ok(&*connect(&[]), &subject).await;
+            assert!(unfiltered.iter().any(has_pin), "{unfiltered:?}");
+            assert!(!by_default.iter().any(has_pin), "{by_default:?}");
+            let omitted = evidence["withheld"].to_string();
+            assert!(omitted.contains(".pin"), "{evidence:?}");
+        }
+
+        let (evidence, items) =
+            export_ok(&*connect(&[entries, &disclosed].concat()), &subject).await;
         assert!(
             !items.iter().any(has_secret),
             "a secret of {repeats} repeats is exported"
