@@ -19,6 +19,7 @@ use axum::middleware::map_response;
 use axum::response::{Html, IntoResponse as _, Response};
 use axum::routing::{get, post};
 use domicile_gateway::browser_security;
+use uuid::Uuid;
 
 use self::visit::Visit;
 use crate::Portal;
@@ -34,7 +35,7 @@ enum Screen {
     Start,
     Code { delayed: bool },
     Request,
-    Submitted { reference: String },
+    Submitted { reference: Uuid },
     OptOut,
     OptedOut,
     Export,
@@ -119,6 +120,7 @@ pub fn router(portal: Arc<Portal>) -> Router {
             "/request",
             get(flows::request_page).post(flows::submit_request),
         )
+        .route("/submitted/{reference}", get(flows::submitted_page))
         .route(
             "/opt-out",
             get(async |visit: Visit| visit.show(Screen::OptOut)).post(flows::opt_out),

@@ -158,10 +158,20 @@ pub(super) async fn submit_request(visit: Visit) -> Response {
         visit.call_for_json(Call::Submit, &body).await
     };
     match stored.await {
-        Ok(stored) => visit.show(Screen::Submitted {
-            reference: stored["id"].as_str().unwrap_or_default().to_owned(),
-        }),
+        // A reload must not send the form again, also once the session has expired.
+        Ok(stored) => {
+            let reference = stored["id"].as_str().unwrap_or_default();
+            Redirect::to(&visit.url(&format!("/submitted/{reference}"))).into_response()
+        }
         Err(failure) => retry(&visit, Screen::Request, failure),
+    }
+}
+
+/// Shows the reference in the URL without looking it up, so the page reveals nothing.
+pub(super) async fn submitted_page(Path(reference): Path<String>, visit: Visit) -> Response {
+    match reference.parse() {
+        Ok(reference) => visit.show(Screen::Submitted { reference }),
+        Err(_) => (StatusCode::NOT_FOUND, visit.show(Screen::NotFound)).into_response(),
     }
 }
 

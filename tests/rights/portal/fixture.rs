@@ -367,8 +367,15 @@ impl PortalClient {
         response
     }
 
+    /// Submits a form, and follows only the redirect to a confirmation.
     pub async fn post(&mut self, path: &str, fields: &[(&str, &str)]) -> (u16, String) {
-        let response = self.send(path, fields).await;
+        let mut response = self.send(path, fields).await;
+        if let Some(location) = response.headers().get("location")
+            && location.as_bytes().starts_with(b"/submitted/")
+        {
+            let url = format!("{}{}", self.url, location.to_str().unwrap());
+            response = self.http.get(url).send().await.unwrap();
+        }
         (response.status().as_u16(), response.text().await.unwrap())
     }
 
