@@ -53,6 +53,10 @@ pub fn describe_action(event: &AuditEvent) -> String {
     let detail = |name: &str| event.details.get(name).and_then(Value::as_str);
     let text = match &*event.action {
         "file" => "submitted the request",
+        "repeat" if event.details.get("approved").is_some() => {
+            "received the request again from a verified requester, which approved it"
+        }
+        "repeat" => "received the request again",
         "approve" => "approved the request",
         "appeal" => "recorded an appeal",
         "refuse" => "denied the request",

@@ -274,14 +274,17 @@ impl<'a> PendingResolution<'a> {
             Vec::from_iter(hold_forms.map(search_hash)),
         );
         let mut candidates = decision.candidates.clone();
+        let mut possible_subjects = decision.identifiers.clone();
         if decision.summary.awaits_selection {
             for account in &mut candidates {
+                possible_subjects.merge(account);
                 let key = account_key(self.lookup.resolution, account);
                 if let Some(details) = self.lookup.found.details.get(&key) {
                     details.attach_to(account);
                 }
             }
         }
+        let subject_keys = keyring.subject_keys(&possible_subjects);
         Ok(json!({
             "request": self.key.request,
             "lane": self.step.step.queue,
@@ -293,6 +296,7 @@ impl<'a> PendingResolution<'a> {
             "names": Vec::from_iter(identifiers().map(|(name, _)| name)),
             "hashes": encode_bytea(Vec::from_iter(identifiers().flat_map(|(name, value)| keyring.hash(name, value)))),
             "search_hashes": search_hashes,
+            "subject_keys": subject_keys.iter().map(encode_bytea).collect::<Vec<_>>(),
             "folded_hashes": folded_hashes,
             "shared_hashes": shared_hashes,
             "replaced_hashes": replaced_hashes,

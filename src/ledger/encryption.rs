@@ -14,12 +14,14 @@
 //! - `casework`: encrypts notes and corrected values with the request key
 //! - `chunks`: encrypts the chunks of an export with the request key
 //! - `legal_holds`: hashes the identifiers of holds, and rewraps keys
+//! - `subjects`: hashes that relate the requests of one data subject
 //! - `tokens`: encrypts tokens, such as the web console's cookies, with an epoch key
 
 mod casework;
 mod chunks;
 mod content_scans;
 mod legal_holds;
+mod subjects;
 mod tokens;
 
 use std::collections::BTreeMap;
@@ -258,8 +260,13 @@ impl Keyring {
             )?;
             options.insert("recipient".to_owned(), hex::encode(ciphertext).into());
         }
-        let content_hash = keys.content_hash(submission);
-        // A browser sends its signal on every visit, so a signal's content is part of its key.
+        let canonical = scheme.canonical_identifiers(&submission.identifiers);
+        // A browser sends its signal on every visit, so a signal's content is part of its key, in any
+        // spelling.
+        let content_hash = match submission.options.source {
+            Some(_) => keys.content_hash(submission, &canonical),
+            None => keys.content_hash(submission, &submission.identifiers),
+        };
         let signal = submission.options.source.map(|_| hex::encode(content_hash));
         Ok(EncryptedSubmission {
             options,
@@ -272,7 +279,9 @@ impl Keyring {
             review_if_no_match: submission.review_if_no_match,
             acknowledge_by,
             answer_by,
-            subject_hash: keys.subject_hash(&submission.identifiers),
+            subject_hash: keys.subject_hash(&canonical, submission.options.recipient.as_ref()),
+            subject_keys: self.subject_keys(&submission.identifiers),
+            may_repeat: false,
             idempotency_hash: submission.idempotency_key.as_ref().map(|k| {
                 keys.digest(
                     "idempotency",
@@ -521,15 +530,9 @@ impl KeySet {
         self.digest("identifier", [name, value])
     }
 
-    /// Hashes all of a data subject's identifiers together.
-    fn subject_hash(&self, identifiers: &Identifiers) -> KeyedHash {
-        let parts = identifiers.iter().flat_map(|(name, value)| [name, value]);
-        self.digest("subject", parts)
-    }
-
     /// Hashes the kind, channel, laws, approval flag, identifiers and message. The time of receipt
     /// is excluded, so that a later retry has the same hash.
-    fn content_hash(&self, submission: &Submission) -> KeyedHash {
+    fn content_hash(&self, submission: &Submission, identifiers: &Identifiers) -> KeyedHash {
         let mut regimes: Vec<String> = submission.regimes.iter().map(variant_name).collect();
         regimes.sort();
         regimes.dedup();
@@ -542,8 +545,7 @@ impl KeySet {
         // change.
         let approval = submission.needs_approval.then_some("needs-approval");
         let message = submission.message.as_ref().map(|m| ["message:", &m.0]);
-        let identifiers = submission.identifiers.iter();
-        let identifiers = identifiers.flat_map(|(name, value)| [name, value]);
+        let identifiers = identifiers.iter().flat_map(|(name, value)| [name, value]);
         let head = head.iter().map(String::as_str).chain(approval);
         let parts = head.chain(identifiers).chain(message.into_iter().flatten());
         // A recipient among the identifiers may depend on the workflow, which can change before a retry.

@@ -9,6 +9,14 @@ CREATE TABLE ledger.acceptance (
     CHECK (jsonb_typeof(justification) = 'object'::text)
 );
 
+CREATE TABLE ledger.access_key (
+    -- One of request.subject_keys of an open access request. Empty before its first lookup.
+    subject_key bytea NOT NULL,
+    request uuid NOT NULL,
+    PRIMARY KEY (subject_key, request)
+);
+CREATE INDEX access_key_by_request ON ledger.access_key USING btree (request);
+
 CREATE TABLE ledger.appeal (
     request uuid NOT NULL,
     original uuid NOT NULL,
@@ -76,6 +84,8 @@ CREATE TABLE ledger.closed (
     source text,
     -- A digest of the reduced steps, by which reports group requests. Null until backfilled.
     outcome_key bytea,
+    -- True for a deletion that retained all data that it found. Otherwise null.
+    kept_everything boolean,
     PRIMARY KEY (id),
     CHECK (state <> 'closed'::text OR NOT jsonb_path_exists(steps, '$[*]?(!(exists (@."outcome"."outcome")) || !(exists (@."evidence".*)))'::jsonpath)),
     CHECK (state <> 'withdrawn'::text OR NOT jsonb_path_exists(steps, '$[*]?(exists (@."outcome"."outcome") || exists (@."evidence"))'::jsonpath)),
@@ -181,6 +191,14 @@ CREATE TABLE ledger.export_chunk (
     CHECK (number >= 0),
     CHECK (octet_length(ciphertext) >= 29 AND octet_length(ciphertext) <= 300000)
 );
+
+CREATE TABLE ledger.export_wait (
+    deletion uuid NOT NULL,
+    -- The access request whose exports the deletion waits for. Null if the deletion must be checked again.
+    access uuid
+);
+CREATE INDEX export_wait_by_deletion ON ledger.export_wait USING btree (deletion);
+CREATE INDEX export_wait_by_access ON ledger.export_wait USING btree (access);
 
 CREATE TABLE ledger.finding (
     target text NOT NULL,
@@ -344,6 +362,15 @@ CREATE TABLE ledger.queue (
 );
 CREATE UNIQUE INDEX lane_by_target ON ledger.queue USING btree (target, regions, operation);
 
+CREATE TABLE ledger.repetition (
+    -- The hash of the idempotency key of a submission that request answers, or else its ID.
+    idempotency bytea NOT NULL,
+    content bytea NOT NULL,
+    request uuid NOT NULL,
+    PRIMARY KEY (idempotency)
+);
+CREATE INDEX repetition_by_request ON ledger.repetition USING btree (request);
+
 CREATE TABLE ledger.request (
     -- A UUIDv7, so IDs sort by the time of submission.
     id uuid NOT NULL,
@@ -363,7 +390,7 @@ CREATE TABLE ledger.request (
     extended_to timestamp with time zone,
     extension_reason text,
     deadline timestamp with time zone NOT NULL GENERATED ALWAYS AS (COALESCE(extended_to, answer_by)) STORED,
-    -- A keyed hash of all submitted identifiers together.
+    -- A keyed hash of all submitted identifiers in canonical form, and of any other contact address.
     subject bytea NOT NULL,
     -- A keyed hash of the idempotency key, if the submission had one.
     idempotency bytea,
@@ -413,6 +440,10 @@ CREATE TABLE ledger.request (
     contradicted boolean,
     -- Whether the candidates come from another system than the one that resolves identities now.
     resolver_changed boolean NOT NULL DEFAULT false,
+    -- For each set of identifiers that selects a data subject, their search hashes, concatenated. Can be null.
+    subject_keys bytea[],
+    -- When the request was last approved, or repeated by a verified submission. Null if never.
+    confirmed_at timestamp with time zone,
     PRIMARY KEY (id),
     CHECK (kind = ANY (ARRAY['deletion'::text, 'access'::text, 'correction'::text, 'opt-out'::text])),
     CHECK (cardinality(regimes) >= 1),
@@ -441,6 +472,7 @@ CREATE INDEX request_unacknowledged ON ledger.request USING btree (acknowledge_b
 CREATE INDEX request_by_deadline ON ledger.request USING btree (state, deadline, id) WHERE state IS NOT NULL;
 CREATE INDEX request_by_assignee ON ledger.request USING btree (assignee, deadline, id) WHERE assignee IS NOT NULL;
 CREATE INDEX request_with_exception ON ledger.request USING btree (id) WHERE confirmed_targets IS NOT NULL;
+CREATE INDEX request_by_subject ON ledger.request USING btree (subject);
 
 CREATE TABLE ledger.response_tracking (
     enabled boolean NOT NULL DEFAULT true,
@@ -719,7 +751,10 @@ CREATE TYPE shared.submission AS (
     search_hashes bytea[],
     folded_hashes bytea[],
     -- Null, or any of purposes, source, recipient, resolveAt (a target), appealOf and spellings (search hashes).
-    options jsonb
+    options jsonb,
+    subject_keys bytea[],
+    -- Whether an equal open request may answer the submission, which reveals that request to the submitter.
+    may_repeat boolean
 );
 
 CREATE TYPE shared.target AS (

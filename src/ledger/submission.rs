@@ -67,8 +67,12 @@ pub struct EncryptedSubmission {
     pub acknowledge_by: Option<Timestamp>,
     /// The legal response deadline.
     pub answer_by: Timestamp,
-    /// Keyed hash of all identifiers together.
+    /// Keyed hash of all identifiers in canonical form, which a repetition has too.
     pub subject_hash: KeyedHash,
+    /// The hashes by which a deletion finds the access requests of its data subject.
+    pub subject_keys: BTreeSet<Vec<u8>>,
+    /// Whether an equal open request may answer the submission. This reveals that request's ID.
+    pub may_repeat: bool,
     /// Keyed hash of the idempotency key.
     pub idempotency_hash: Option<KeyedHash>,
     /// Keyed hash of the request's content, which distinguishes a duplicate from a conflict.
@@ -107,8 +111,9 @@ impl fmt::Debug for EncryptedSubmission {
 pub enum SubmitResult {
     /// The request was stored.
     Created,
-    /// The request with this ID has the same idempotency key or ID, and the same content. A retry
-    /// after a lost response gets this result with its own ID.
+    /// The request with this ID has the same idempotency key or ID, and the same content, or is an
+    /// open request that the submission [repeats](EncryptedSubmission::may_repeat). A retry after a
+    /// lost response gets this result with its own ID.
     Duplicate(Uuid),
     /// The request with this ID has the same idempotency key or ID, but different content. Nothing
     /// was stored.
@@ -208,6 +213,8 @@ fn encode_submission(s: &EncryptedSubmission, self_approvable: &[Uuid]) -> Value
         "acknowledge_by": s.acknowledge_by.map(encode_time),
         "answer_by": encode_time(s.answer_by),
         "subject_hash": encode_bytea(s.subject_hash),
+        "subject_keys": s.subject_keys.iter().map(encode_bytea).collect::<Vec<_>>(),
+        "may_repeat": s.may_repeat.then_some(true),
         "idempotency_hash": s.idempotency_hash.map(encode_bytea),
         "content_hash": encode_bytea(s.content_hash),
         "key_epoch": s.key_epoch,

@@ -8,8 +8,9 @@ use domicile_api::rights_targets::{Comparison, ComparisonMode, OptOutRule, Retai
 use uuid::Uuid;
 
 use crate::identifier_variants::{
-    code_variants, international_phone_number, normalize, phone_variants,
+    canonical_address, code_variants, international_phone_number, normalize, phone_variants,
 };
+use crate::model::Identifiers;
 use crate::workflow_file::{System, Workflow};
 
 #[derive(Clone, Debug, Default)]
@@ -20,6 +21,8 @@ pub struct IdentifierScheme {
     pub known_names: Vec<String>,
     /// The comparisons that ignore punctuation, by identifier.
     comparisons: BTreeMap<String, Comparison>,
+    /// The identifiers that a rule compares character by character.
+    exact_names: BTreeSet<String>,
     /// The sorted names of each set of identifiers by which a rule selects one data subject.
     pub unique_sets: BTreeSet<Vec<String>>,
 }
@@ -83,6 +86,9 @@ impl IdentifierScheme {
             let names = BTreeSet::from_iter(columns.values().cloned());
             self.unique_sets.insert(Vec::from_iter(names));
         }
+        let exact = compare.iter().filter(|c| c.like == ComparisonMode::Exact);
+        self.exact_names
+            .extend(exact.filter_map(|c| columns.get(&c.column).cloned()));
         for comparison in compare {
             if let Some(name) = columns.get(&comparison.column)
                 && matches!(
@@ -139,6 +145,17 @@ impl IdentifierScheme {
             },
         };
         (canonical != normalized).then_some(canonical)
+    }
+
+    /// Returns what all requests have in common that select the same data. Only addresses are respelled,
+    /// because other values can be case-sensitive, or be used as written by a target.
+    #[must_use]
+    pub fn canonical_identifiers(&self, identifiers: &Identifiers) -> Identifiers {
+        let canonical = identifiers.iter().map(|(name, value)| {
+            let address = canonical_address(value).filter(|_| !self.exact_names.contains(name));
+            (name, address.unwrap_or_else(|| value.to_owned()))
+        });
+        canonical.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Returns the normalized form of a value, followed by any canonical one.

@@ -53,6 +53,8 @@ pub enum WaitingFor {
     Hold,
     /// Staff must decide whether an exception extends to a target that was added or renamed since.
     Exception,
+    /// An access request of the same data subject has yet to export the data.
+    Export,
 }
 
 /// The work that a target can do, as the ledger receives it.

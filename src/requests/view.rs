@@ -62,6 +62,9 @@ pub struct RequestView {
     pub held: bool,
     #[serde(default)]
     pub waiting_for: Option<WaitingFor>,
+    /// The access request whose exports a deletion waits for, possibly besides another cause.
+    #[serde(default)]
+    pub awaited_access: Option<Uuid>,
     /// The purposes of an opt-out.
     #[serde(default)]
     pub purposes: Vec<OptOutPurpose>,
@@ -81,6 +84,13 @@ impl RequestView {
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
         self.extended_to.unwrap_or(self.answer_by)
+    }
+
+    /// Returns the foremost reason why steps do not start.
+    #[must_use]
+    pub fn cause_of_wait(&self) -> Option<WaitingFor> {
+        let export = self.awaited_access.map(|_| WaitingFor::Export);
+        self.waiting_for.or(export)
     }
 
     #[must_use]

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use domicile_api::rights_targets::OptOutPurpose;
+use domicile_rules::deadlines::rules::PrivacyRequestKind;
 
 use crate::ParsedSpreadsheet;
 use crate::columns::Column;
@@ -62,15 +63,32 @@ impl ParsedSpreadsheet {
             .count()
     }
 
-    /// Returns the requests to submit, each with its row number.
+    /// Returns the requests in the order of submission, each with its row number.
     #[must_use]
     pub fn requests(&self) -> Vec<(u32, &ImportedRequest)> {
-        let rows = self.rows.iter();
-        let requests = rows.filter_map(|(row, disposition)| match disposition {
-            RowDisposition::Submit(request) => Some((*row, request)),
+        let rows = self.submission_order().into_iter();
+        let requests = rows.filter_map(|index| match self.rows.get(index)? {
+            (row, RowDisposition::Submit(request)) => Some((*row, request)),
             _ => None,
         });
         requests.collect()
+    }
+
+    /// Returns the indices of the rows to submit. Access requests come first, because a deletion in an
+    /// earlier batch could erase their data.
+    #[must_use]
+    pub fn submission_order(&self) -> Vec<usize> {
+        let (mut first, mut others) = (Vec::new(), Vec::new());
+        for (index, (_, disposition)) in self.rows.iter().enumerate() {
+            match disposition {
+                RowDisposition::Submit(request) if request.kind == PrivacyRequestKind::Access => {
+                    first.push(index);
+                }
+                RowDisposition::Submit(_) => others.push(index),
+                _ => {}
+            }
+        }
+        [first, others].concat()
     }
 
     /// Counts the rows by disposition.

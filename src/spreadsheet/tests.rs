@@ -314,6 +314,17 @@ fn idempotency_key_is_independent_of_layout_and_language() {
 }
 
 #[test]
+fn access_requests_are_submitted_before_deletions() {
+    let spreadsheet =
+        parse("customerId,Request,Received\n1,Deletion; Access,2026-12-03\n2,Access,2026-12-03\n");
+    let requests = spreadsheet.requests().into_iter();
+    let order: Vec<_> = requests
+        .map(|(row, request)| format!("{row} {}", request.kind))
+        .collect();
+    assert_eq!(order, ["2 access", "3 access", "2 deletion"]);
+}
+
+#[test]
 fn receipt_timestamp_falls_on_same_date_under_every_law() {
     let spreadsheet = parse(SIMPLE_CSV);
     let RowDisposition::Submit(request) = &spreadsheet.rows[0].1 else {

@@ -14,6 +14,7 @@ mod input;
 mod input_formats;
 mod legal_holds;
 mod load;
+mod one_subject;
 mod opt_outs;
 mod resolution;
 mod roles;

@@ -4,6 +4,7 @@
 pub mod fixture;
 mod isolation;
 mod releases;
+mod repetitions;
 
 use serde_json::{Value, json};
 

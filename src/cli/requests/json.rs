@@ -117,6 +117,7 @@ pub(super) fn request(request: &Request) -> Value {
         "purposes": request.purposes,
         "source": request.source,
         "waitingFor": request.waiting_for,
+        "awaitedAccess": request.awaited_access,
         "regimes": request.regimes,
         "receivedAt": request.received_at,
         "deadline": request.closed_at.is_none().then(|| request.extended_to.unwrap_or(request.answer_by)),

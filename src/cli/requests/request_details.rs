@@ -77,6 +77,9 @@ pub fn render(request: &Request, now: Timestamp) -> String {
     if let Some(cause) = &request.waiting_for {
         out.push_line(format!("  waiting   for {cause}"));
     }
+    if let Some(access) = request.awaited_access {
+        out.push_line(format!("  follows   access request {access}"));
+    }
     if let Some(blocker) = &request.held_up {
         out.push_line(format!("  blocked   {}", blocker.detail));
     }

@@ -136,6 +136,7 @@ struct RequestPage {
     resolution: ResolutionSummary,
     on_legal_hold: bool,
     awaits_exception_review: bool,
+    awaited_access: Option<Uuid>,
     exception_targets: Vec<String>,
     can_finish_with_omissions: bool,
     has_no_match: bool,
@@ -356,12 +357,14 @@ fn build_page(
     };
     let deadline = view.deadline();
     let outcome = view.outcome();
+    let cause_of_wait = view.cause_of_wait();
     let is_closed = view.state.is_terminal();
     RequestPage {
         identifier_labels: desk.identifier_labels.clone(),
         id: view.id,
         on_legal_hold: view.waiting_for == Some(WaitingFor::Hold),
         awaits_exception_review: view.waiting_for == Some(WaitingFor::Exception),
+        awaited_access: view.awaited_access,
         can_finish_with_omissions: user.permissions.approve && view.held,
         has_no_match: !view.steps.iter().any(|step| step.has_found_data()),
         exception_targets: if user.permissions.approve && !decided_original {
@@ -445,7 +448,7 @@ fn build_page(
         steps: view
             .steps
             .into_iter()
-            .map(|step| StepRow::new(step, is_closed, view.waiting_for, now))
+            .map(|step| StepRow::new(step, is_closed, cause_of_wait, now))
             .collect(),
         previous_action,
         subject: if user.permissions.identify && (!is_closed || response_pending) {

@@ -68,6 +68,7 @@ impl StepRow {
                 match waiting_for {
                     Some(WaitingFor::Hold) => ("warning", "On legal hold"),
                     Some(WaitingFor::Exception) => ("warning", "Waiting for staff"),
+                    Some(WaitingFor::Export) => ("info", "Waiting for an access request"),
                     Some(_) => ("info", "Waiting for the account lookup"),
                     None => ("info", "Waiting for the corrected values"),
                 }

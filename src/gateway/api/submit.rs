@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::{SUBMISSION_TIMEOUT, SharedGateway, ledger_problem, single_header, with_ledger};
 use crate::api_types::{self, BULK_ITEM_FIELDS, BulkResult, ItemResult};
-use crate::auth::Caller;
+use crate::auth::{Caller, Verb};
 use crate::bulk_queue::BulkPermit;
 use crate::group_commit::log_accepted;
 use crate::limits::{MAX_BODY_BYTES, MAX_BULK_BODY_BYTES};
@@ -239,7 +239,7 @@ pub(super) fn response_with_location(status: StatusCode, request: api_types::Req
 /// Submit requests in bulk.
 ///
 /// Stores all valid requests in a single transaction. Each request has its own result, and an invalid request does not prevent the others
-/// from being accepted.
+/// from being accepted. If the caller has the RBAC verb `list`, a request that repeats an open one gets status 200 and that request's ID.
 #[utoipa::path(
     post, path = "/v1/requests/bulk", tag = "requests", operation_id = "fileRequests",
     params(("staff" = Option<bool>, Query, description = "Whether staff entered the requests, as for a spreadsheet import. They are then \
@@ -270,6 +270,11 @@ pub async fn submit_bulk(
     if params.staff {
         caller.staff.get_or_insert_default();
     }
+    // A repetition gets the ID of a request that another caller may have submitted.
+    let may_repeat = match gateway.authorize(&request, Verb::List).await {
+        Err(denial) if denial.kind == ProblemKind::Forbidden => false,
+        result => result.map(|_| true)?,
+    };
     let (body, body_permit) = gateway
         .limiter
         .read_json(request, MAX_BULK_BODY_BYTES)
@@ -293,7 +298,10 @@ pub async fn submit_bulk(
             .map(|(n, item)| {
                 let (body, key) = parse_bulk_item(item, n)?;
                 let mode = SubmissionMode::Bulk(n);
-                prepare_for_caller(body, mode, key.as_deref(), &caller, &workflow, &keyring)
+                let mut pending =
+                    prepare_for_caller(body, mode, key.as_deref(), &caller, &workflow, &keyring)?;
+                pending.prepared.encrypted.may_repeat = may_repeat;
+                Ok(pending)
             })
             .collect()
     };

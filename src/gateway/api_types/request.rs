@@ -42,11 +42,15 @@ pub struct Request {
     #[schema(example = "open")]
     pub state: String,
     /// Why steps have not started: `resolution` (the data subject's account is being looked up), `approval`, `hold` (a legal hold
-    /// covers an erasure) or `exception` (a target was added or renamed after an exception). The deadline keeps running. The response to a
-    /// new submission does not report a hold.
+    /// covers an erasure), `exception` (a target was added or renamed after an exception) or `export` (see `awaitedAccess`). The deadline
+    /// keeps running. The response to a new submission reports neither a hold nor an export.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
     pub waiting_for: Option<String>,
+    /// The access request that must export the data, or be denied or withdrawn, before this deletion erases it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub awaited_access: Option<Uuid>,
     /// The purposes of an opt-out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
@@ -180,6 +184,7 @@ impl Request {
         };
         Self {
             waiting_for: waiting_for.map(wire_name),
+            awaited_access: None,
             purposes: submission.options.purposes.iter().map(wire_name).collect(),
             source: submission.options.source.map(wire_name),
             id: submission.id,
@@ -223,11 +228,12 @@ impl From<RequestView> for Request {
             outcome: view.state.is_terminal().then(|| view.outcome().into()),
             source: view.source().map(wire_name),
             released_at: view.released_at(),
+            waiting_for: view.cause_of_wait().map(wire_name),
+            awaited_access: view.awaited_access,
             manual_work: view.manual_work.map(ManualWork::from),
             id: view.id,
             kind: wire_name(view.kind),
             state: wire_name(view.state),
-            waiting_for: view.waiting_for.map(wire_name),
             purposes: view.purposes.iter().map(wire_name).collect(),
             regimes: view.regimes,
             channel: wire_name(view.channel),

@@ -24,6 +24,8 @@ fn submission(n: u128) -> EncryptedSubmission {
         acknowledge_by: None,
         answer_by: Timestamp::UNIX_EPOCH,
         subject_hash: [0; 32],
+        subject_keys: Default::default(),
+        may_repeat: false,
         idempotency_hash: None,
         content_hash: [0; 32],
         key_fingerprints: [[0; 16]; 2],

@@ -150,7 +150,7 @@ BEGIN
         RETURN 'too-late';
     END IF;
     PERFORM ledger.repeat_lookups_after_wait(ARRAY[request_id]);
-    UPDATE ledger.request r SET state = CASE WHEN ledger.is_executable(r) THEN 'open' ELSE 'in-review' END WHERE r.id = request_id;
+    UPDATE ledger.request r SET state = CASE WHEN ledger.is_executable(r) THEN 'open' ELSE 'in-review' END, confirmed_at = now() WHERE r.id = request_id;
     -- An opt-out enters the suppression list once it is approved.
     PERFORM ledger.suppress_opt_outs(ARRAY[request_id]);
     PERFORM ledger.advance_requests(ARRAY[request_id]);
@@ -248,6 +248,31 @@ BEGIN
 END
 $$;
 
+-- Executes a request again. The caller must have locked it.
+CREATE OR REPLACE FUNCTION ledger.repeat_steps(request_id uuid, may_have_erased boolean) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE resolves_again boolean;
+BEGIN
+    UPDATE ledger.request SET state = 'open', blocked_by_omission = false WHERE id = request_id;
+    -- A repeated lookup keeps the accounts that were found, and detects a recycled address.
+    resolves_again := ledger.repeat_lookup(request_id);
+    -- Reset the steps that workers finished, with the current deadline. If the lookup repeats, so do the steps that
+    -- it left without an identifier (`unresolved`). Decisions by staff stand, except a resubmission (`filed-anew`),
+    -- because the rules may no longer need the missing identifier. Retired steps, and any step if
+    -- `may_have_erased`, can have erased data, so that part of their evidence moves to `erasure` for the next attempt.
+    UPDATE ledger.step s
+    SET erasure = CASE WHEN ledger.is_erasure_queue(s.queue) AND (s.outcome = 'retired' OR may_have_erased) AND s.evidence ? 'erased'
+                       THEN s.evidence - ARRAY['probed', 'reason', 'by', 'at'] END,
+        state = CASE q.operation WHEN 'resolve' THEN 'ready' ELSE 'parked' END,
+        deadline = r.deadline, failures = 0, last_failure = NULL, detail = NULL, outcome = NULL,
+        until = NULL, section = NULL, evidence = NULL, finished_at = NULL, rules = NULL, timeline = ledger.timeline()
+    FROM ledger.request r, ledger.queue q WHERE r.id = request_id AND s.request = request_id AND q.id = s.queue
+        AND CASE WHEN q.operation = 'resolve' OR s.evidence ->> 'reason' = 'unresolved' THEN resolves_again
+                 ELSE s.outcome NOT IN ('retired', 'excepted', 'attested') OR s.evidence ->> 'reason' = 'filed-anew' END;
+    PERFORM ledger.advance_requests(ARRAY[request_id]);
+END
+$$;
+
 -- Retries failed steps immediately, or re-executes a request that is in review, for example after a rule was corrected.
 -- Returns a result code: `already` if no step is waiting for a retry, and `too-late` if the request is closed,
 -- unapproved or left to staff.
@@ -257,7 +282,6 @@ DECLARE
     current_state text;
     executable boolean;
     was_blocked boolean;
-    resolves_again boolean;
 BEGIN
     PERFORM ledger.require_quorum_commit();
     SELECT r.state, ledger.is_executable(r), r.blocked_by_omission INTO current_state, executable, was_blocked
@@ -270,23 +294,7 @@ BEGIN
     ELSIF current_state = 'awaiting-approval' OR NOT executable THEN
         RETURN 'too-late';
     ELSIF current_state = 'in-review' THEN
-        UPDATE ledger.request SET state = 'open', blocked_by_omission = false WHERE id = request_id;
-        -- A repeated lookup keeps the accounts that were found, and detects a recycled address.
-        resolves_again := ledger.repeat_lookup(request_id);
-        -- Reset the steps that workers finished, with the current deadline. If the lookup repeats, so do the steps that
-        -- it left without an identifier (`unresolved`). Decisions by staff stand, except a resubmission (`filed-anew`),
-        -- because the rules may no longer need the missing identifier. Retired steps and blocked requests may have
-        -- erased data, so that part of their evidence moves to `erasure` for the next attempt.
-        UPDATE ledger.step s
-        SET erasure = CASE WHEN ledger.is_erasure_queue(s.queue) AND (s.outcome = 'retired' OR was_blocked) AND s.evidence ? 'erased'
-                           THEN s.evidence - ARRAY['probed', 'reason', 'by', 'at'] END,
-            state = CASE q.operation WHEN 'resolve' THEN 'ready' ELSE 'parked' END,
-            deadline = r.deadline, failures = 0, last_failure = NULL, detail = NULL, outcome = NULL,
-            until = NULL, section = NULL, evidence = NULL, finished_at = NULL, rules = NULL, timeline = ledger.timeline()
-        FROM ledger.request r, ledger.queue q WHERE r.id = request_id AND s.request = request_id AND q.id = s.queue
-            AND CASE WHEN q.operation = 'resolve' OR s.evidence ->> 'reason' = 'unresolved' THEN resolves_again
-                     ELSE s.outcome NOT IN ('retired', 'excepted', 'attested') OR s.evidence ->> 'reason' = 'filed-anew' END;
-        PERFORM ledger.advance_requests(ARRAY[request_id]);
+        PERFORM ledger.repeat_steps(request_id, may_have_erased => was_blocked);
         RETURN 'changed';
     END IF;
     UPDATE ledger.step SET state = 'ready', due_at = NULL WHERE request = request_id AND state = 'waiting' AND NOT settling;

@@ -96,12 +96,14 @@ BEGIN
             PERFORM ledger.close_requests(unmatched, 'nobody-found');
         END IF;
     END IF;
+    PERFORM ledger.resume_deletions(exported || in_review);
 END
 $$;
 
 -- Moves requests to ledger.closed in `final_state`, and deletes their encrypted identifiers, exports and messages. The
 -- state 'refused' is stored as 'withdrawn'. Completed deletions enter ledger.erased even without a match, because a
--- backup may contain the data subject. Deletions that may have left data behind enter ledger.partial_erasure.
+-- backup may contain the data subject, but not if they kept everything. Deletions that may have left data behind enter
+-- ledger.partial_erasure.
 --
 -- In a workflow with a desk, the identifiers move to ledger.contact if a final response is owed. None is owed for a
 -- withdrawn or unreadable request, one that was resubmitted (`filed-anew`), or one from a government registry.
@@ -110,6 +112,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 DECLARE
     partial_ids uuid[];
+    kept_ids uuid[] := '{}';
     has_omissions boolean := EXISTS (SELECT FROM ledger.omission);
     tracks_response boolean := final_state NOT IN ('withdrawn', 'unreadable') AND EXISTS (SELECT FROM ledger.response_tracking t WHERE t.enabled);
 BEGIN
@@ -151,6 +154,7 @@ BEGIN
         INSERT INTO ledger.partial_erasure (request, name, hash)
         SELECT r.id, r.names[i], substring(r.hashes FROM 32 * i - 31 FOR 32)
         FROM ledger.request r CROSS JOIN LATERAL generate_series(1, cardinality(r.names)) i WHERE r.id = ANY (partial_ids);
+        kept_ids := ledger.mark_fully_retained(partial_ids);
     END IF;
     IF tracks_response THEN
         INSERT INTO ledger.contact (request, due_at, expires_at, epoch, wrapped_key, ciphertext, encrypted_at)
@@ -163,7 +167,7 @@ BEGIN
         INSERT INTO ledger.erased (name, hash, request)
         SELECT r.names[i], substring(r.hashes FROM 32 * i - 31 FOR 32), r.id
         FROM ledger.request r CROSS JOIN LATERAL generate_series(1, cardinality(r.names)) i
-        WHERE r.id = ANY (request_ids) AND r.kind = 'deletion'
+        WHERE r.id = ANY (request_ids) AND r.kind = 'deletion' AND r.id <> ALL (kept_ids)
           -- Skip duplicates: two values of one identifier, which are adjacent, may have the same 32-byte hash.
           AND (i = 1 OR r.names[i] <> r.names[i - 1]
                OR position(substring(r.hashes FROM 32 * i - 31 FOR 32) IN substring(r.hashes FOR 32 * i - 32)) = 0);
@@ -176,6 +180,11 @@ BEGIN
     DELETE FROM ledger.export_chunk WHERE request = ANY (request_ids);
     DELETE FROM ledger.message WHERE request = ANY (request_ids);
     DELETE FROM ledger.request WHERE id = ANY (request_ids);
+    IF EXISTS (SELECT FROM ledger.access_key UNION ALL SELECT FROM ledger.export_wait) THEN
+        DELETE FROM ledger.access_key WHERE request = ANY (request_ids);
+        DELETE FROM ledger.export_wait WHERE deletion = ANY (request_ids);
+        PERFORM ledger.resume_deletions(request_ids);
+    END IF;
 END
 $$;
 
@@ -248,6 +257,7 @@ BEGIN
         DELETE FROM ledger.notice WHERE request = ANY (purged_ids);
         DELETE FROM ledger.subject_index i WHERE i.request = ANY (purged_ids) AND NOT EXISTS (SELECT FROM ledger.partial_erasure e WHERE e.request = i.request);
         DELETE FROM ledger.appeal WHERE request = ANY (purged_ids);
+        DELETE FROM ledger.repetition WHERE request = ANY (purged_ids);
     END IF;
     DELETE FROM ledger.legal_hold h WHERE h.released_at < now() - make_interval(months => months) AND h.awaits_decision IS NOT TRUE;
     DELETE FROM ledger.closed_case kept WHERE kept.expires_at <= now();

@@ -55,7 +55,9 @@ COMMENT ON COLUMN ledger.request.channel IS 'Who submitted: an application (api)
 COMMENT ON COLUMN ledger.request.received_at IS 'When the organization received the request, which can be before submitted_at.';
 COMMENT ON COLUMN ledger.request.acknowledge_by IS 'The legal deadline of the acknowledgment. Null if no law requires one.';
 COMMENT ON COLUMN ledger.request.answer_by IS 'The original legal deadline of the response. extended_to is null unless it was extended.';
-COMMENT ON COLUMN ledger.request.subject IS 'A keyed hash of all submitted identifiers together.';
+COMMENT ON COLUMN ledger.request.subject IS 'A keyed hash of all submitted identifiers in canonical form, and of any other contact address.';
+COMMENT ON COLUMN ledger.request.subject_keys IS 'For each set of identifiers that selects a data subject, their search hashes, concatenated. Can be null.';
+COMMENT ON COLUMN ledger.request.confirmed_at IS 'When the request was last approved, or repeated by a verified submission. Null if never.';
 COMMENT ON COLUMN ledger.request.idempotency IS 'A keyed hash of the idempotency key, if the submission had one.';
 COMMENT ON COLUMN ledger.request.content IS 'A keyed hash of the submission, which tells a repeat from a conflict.';
 COMMENT ON COLUMN ledger.request.epoch IS 'The date of the daily key that encrypts wrapped_key, the key of all ciphertexts of the request.';
@@ -113,6 +115,7 @@ COMMENT ON COLUMN ledger.target.system_changed_at IS 'When workers last found a 
 COMMENT ON COLUMN ledger.target_system.source IS 'Identifies the source of the credentials with which workers reach the system.';
 COMMENT ON COLUMN worker.step_result.status IS 'One of done, settle (verify again after the delay), retry (failed for reason) or release (unprocessed).';
 COMMENT ON COLUMN shared.submission.self_approvable IS 'Whether the submitting user may also approve the request.';
+COMMENT ON COLUMN shared.submission.may_repeat IS 'Whether an equal open request may answer the submission, which reveals that request to the submitter.';
 COMMENT ON COLUMN shared.submission.exact_hashes IS 'The 32-byte hash of each identifier value, concatenated in the order of names.';
 COMMENT ON COLUMN shared.submission.options IS 'Null, or any of purposes, source, recipient, resolveAt (a target), appealOf and spellings (search hashes).';
 COMMENT ON COLUMN shared.target.regions IS 'Empty for a manual target.';
@@ -131,3 +134,7 @@ COMMENT ON COLUMN ledger.verification.code_hash IS 'A keyed hash of the token an
 COMMENT ON COLUMN ledger.verification.ciphertext IS 'The code, language and any address, encrypted with a daily key. Null after an hour.';
 COMMENT ON COLUMN ledger.verification.due_at IS 'When a worker can next claim the email. Null once it is sent or discarded.';
 COMMENT ON COLUMN ledger.verification.deferred IS 'Whether the relay deferred this email, which says nothing about the others.';
+COMMENT ON COLUMN ledger.closed.kept_everything IS 'True for a deletion that retained all data that it found. Otherwise null.';
+COMMENT ON COLUMN ledger.access_key.subject_key IS 'One of request.subject_keys of an open access request. Empty before its first lookup.';
+COMMENT ON COLUMN ledger.export_wait.access IS 'The access request whose exports the deletion waits for. Null if the deletion must be checked again.';
+COMMENT ON COLUMN ledger.repetition.idempotency IS 'The hash of the idempotency key of a submission that request answers, or else its ID.';

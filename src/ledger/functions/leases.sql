@@ -33,6 +33,7 @@ BEGIN
         IF ledger.block_erasures(target_name, digest) THEN
             RETURN;
         END IF;
+        PERFORM ledger.recheck_export_waits();
     END IF;
 
     -- First make due steps ready again, so that they are claimed in deadline order. An expired lease counts as a
@@ -66,6 +67,9 @@ BEGIN
         RETURN;
     ELSIF claimed_operation = 'erase' AND (ledger.has_legal_holds() OR ledger.are_holds_missing()) THEN
         picked := ledger.enforce_holds(picked, target_name);
+    END IF;
+    IF claimed_operation = 'erase' AND EXISTS (SELECT FROM ledger.access_key) THEN
+        picked := ledger.enforce_export_order(picked);
     END IF;
     -- Leave out the steps whose identity resolution is outdated and must be repeated first.
     IF claimed_operation <> 'resolve' AND EXISTS (SELECT FROM ledger.target t WHERE 'resolve' = ANY (t.operations)) THEN

@@ -159,7 +159,7 @@ BEGIN
         SELECT * FROM jsonb_to_recordset(results) AS reported (
             request uuid, lane integer, lease uuid, evidence jsonb, identifiers bytea, names text[], hashes bytea,
             search_hashes bytea[], folded_hashes bytea[], shared_hashes bytea[], candidates bytea, selected_accounts integer[],
-            contradicted boolean, resolver_changed boolean, replaced_hashes bytea[])
+            contradicted boolean, resolver_changed boolean, replaced_hashes bytea[], subject_keys bytea[])
     LOOP
         UPDATE ledger.step s
         SET state = 'done', outcome = 'applied', lease = NULL, worker = NULL, due_at = NULL, finished_at = now(),
@@ -174,7 +174,7 @@ BEGIN
         UPDATE ledger.request r
         SET submitted_identifiers = coalesce(r.submitted_identifiers, r.ciphertext), ciphertext = result.identifiers, names = result.names,
             folded_hashes = nullif(ARRAY(SELECT unnest(r.folded_hashes || result.folded_hashes) EXCEPT SELECT unnest(result.replaced_hashes)), '{}'),
-            hashes = result.hashes, candidates = result.candidates, selected_accounts = result.selected_accounts,
+            hashes = result.hashes, subject_keys = result.subject_keys, candidates = result.candidates, selected_accounts = result.selected_accounts,
             contradicted = result.contradicted, resolver_changed = coalesce(result.resolver_changed, false),
             state = CASE WHEN result.evidence ? 'awaitsSelection' THEN 'awaiting-approval' ELSE r.state END
         WHERE r.id = result.request;
@@ -205,7 +205,10 @@ BEGIN
     WHERE reported.request = ANY (resolved_ids) AND s.request = reported.request AND s.state IN ('parked', 'ready', 'waiting')
         AND q.id = s.queue AND q.target = ANY (reported.unresolved_targets);
     PERFORM ledger.suppress_opt_outs(resolved_ids);
+    PERFORM ledger.index_access_requests(resolved_ids);
     PERFORM ledger.advance_requests(resolved_ids);
+    -- A selection can show that an access request is another data subject's.
+    PERFORM ledger.resume_deletions(resolved_ids);
 END
 $$;
 

@@ -35,7 +35,12 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         UNION ALL
         SELECT t.queue, width_bucket(d.at, (SELECT b.at FROM bucket_bounds b)), d.at, 1
         FROM ledger.target t, (SELECT now() + interval '30 days') d (at)
-        WHERE 'resolve' = ANY (t.operations) AND EXISTS (SELECT FROM ledger.unresolved_holds())),
+        WHERE 'resolve' = ANY (t.operations) AND EXISTS (SELECT FROM ledger.unresolved_holds())
+        -- Only a claim resumes these deletions (export_waits.sql).
+        UNION ALL
+        SELECT s.queue, width_bucket(s.deadline, (SELECT b.at FROM bucket_bounds b)), s.deadline, 1
+        FROM ledger.step s WHERE s.request = ANY (ARRAY(SELECT w.deletion FROM ledger.export_wait w WHERE w.access IS NULL))
+            AND ledger.is_erasure_queue(s.queue) IS TRUE),
     leases AS MATERIALIZED (
         SELECT s.queue, s.worker, count(*) AS steps
         FROM ledger.step s WHERE s.state = 'leased' AND s.due_at > now() GROUP BY 1, 2),

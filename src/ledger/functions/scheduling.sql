@@ -70,13 +70,14 @@ END
 $$;
 
 -- Returns whether a request's step at a target may start: the request is `open` (approved and, for a correction, with
--- its values), its lookup has finished, staff have confirmed the target if the request has an exception, and no legal
--- hold covers the erasure. Locks any covering holds. Does not apply to resolve steps, which start at once.
+-- its values), its lookup has finished, staff have confirmed the target if the request has an exception, and the
+-- erasure waits for no legal hold and no export. Locks any covering holds. Does not apply to resolve steps, which start
+-- at once.
 CREATE OR REPLACE FUNCTION ledger.may_start(r ledger.request, target_name text) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN r.state = 'open' AND NOT ledger.has_pending_step(r.id, 'resolve') AND coalesce(target_name = ANY (r.confirmed_targets), true)
-        AND NOT (r.kind = 'deletion' AND ledger.lock_covering_holds(r.id, target_name));
+        AND NOT (r.kind = 'deletion' AND (ledger.lock_covering_holds(r.id, target_name) OR ledger.awaits_export(r.id)));
 END
 $$;
 
@@ -84,7 +85,8 @@ $$;
 --   resolution  the lookup of the data subject's accounts
 --   approval    approval by staff
 --   exception   confirmation by staff: the request has an exception, and all parked steps are at unconfirmed targets
---   hold        a legal hold: it is the only other cause of a parked step, and can also protect a step's rows
+--   hold        a legal hold: apart from an export (ledger.awaited_access), it is the only other cause of a parked
+--               step, and can also protect a step's rows
 CREATE OR REPLACE FUNCTION ledger.waiting_for(r ledger.request) RETURNS text
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 BEGIN
@@ -93,15 +95,18 @@ BEGIN
                 WHEN r.state = 'open' THEN coalesce((
                     -- bool_and is null if no step is parked.
                     SELECT CASE bool_and(coalesce(q.target <> ALL (r.confirmed_targets), false)) WHEN true THEN 'exception' WHEN false THEN 'hold' END
-                    FROM ledger.step s JOIN ledger.queue q ON q.id = ANY (ARRAY[s.queue]) WHERE s.request = r.id AND s.state = 'parked'),
+                    FROM ledger.step s JOIN ledger.queue q ON q.id = ANY (ARRAY[s.queue]) WHERE s.request = r.id AND s.state = 'parked'
+                        AND (NOT ledger.awaits_export(r.id) OR q.target <> ALL (r.confirmed_targets) OR ledger.covering_holds(r.id, q.target) <> '{}')),
                     (SELECT 'hold' FROM ledger.step s WHERE ledger.has_legal_holds() AND s.request = r.id AND ledger.awaits_held_rows(s) LIMIT 1)) END;
 END
 $$;
 
--- Makes the parked steps of these requests ready if they may start. The caller must have locked the requests.
+-- Makes the parked steps of these requests ready if they may start, and parks those that wait for an export. The caller
+-- must have locked the requests.
 CREATE OR REPLACE FUNCTION ledger.unpark_steps(request_ids uuid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 BEGIN
+    PERFORM ledger.await_exports(request_ids);
     -- The steps were parked, so no worker can have claimed them on an earlier timeline.
     UPDATE ledger.step s SET state = 'ready', timeline = ledger.timeline()
     WHERE s.request = ANY (request_ids) AND s.state = 'parked' AND ledger.may_start(

@@ -3,7 +3,8 @@
 -- Stores a batch of requests atomically, each with a step at those of `targets` that can carry it out. Returns for each
 -- submission its 1-based position (`number`), the request's ID, and the `result`:
 --   new       the request was stored
---   same      a request with the same ID or idempotency key and the same content exists
+--   same      a request with the same ID or idempotency key and the same content exists, or the submission repeats
+--             an open request (repetitions.sql)
 --   conflict  the ID or idempotency key exists with different content; nothing was stored
 --   unknown   the duplicate that prevented the insert is gone; nothing was stored
 -- Unless `actor` is null, each new request gets an audit entry (`file`) in that user's name.
@@ -20,9 +21,11 @@ DECLARE
     ids uuid[];
     queues integer[];
     new_ids uuid[];
-    closed_ids uuid[];
+    duplicate_ids uuid[];
     new_options jsonb[];
     has_messages boolean;
+    has_exports boolean;
+    has_repeatable boolean;
     is_plain_erasure boolean;
     current_timeline integer;
 BEGIN
@@ -31,18 +34,20 @@ BEGIN
         RAISE EXCEPTION 'a request requires at least one target' USING ERRCODE = 'DR001';
     END IF;
     queues := ledger.ensure_queues(targets);
-    SELECT array_agg(submission.id), count(submission.message) > 0, bool_and(submission.kind = 'deletion' AND submission.options IS NULL)
-        AND NOT EXISTS (SELECT FROM unnest(targets) t WHERE 'erase' <> ALL (t.operations))
-    INTO ids, has_messages, is_plain_erasure FROM unnest(submissions) submission;
+    SELECT array_agg(submission.id), count(submission.message) > 0, bool_or(submission.kind = 'access'), bool_or(submission.may_repeat),
+           bool_and(submission.kind = 'deletion' AND submission.options IS NULL)
+               AND NOT EXISTS (SELECT FROM unnest(targets) t WHERE 'erase' <> ALL (t.operations))
+    INTO ids, has_messages, has_exports, has_repeatable, is_plain_erasure FROM unnest(submissions) submission;
 
     -- Insert in a fixed order to avoid deadlocks between concurrent duplicate submissions.
     WITH inserted AS (
         INSERT INTO ledger.request (id, kind, regimes, channel, state, received_at, acknowledge_by, answer_by, subject,
-                                    idempotency, content, epoch, wrapped_key, ciphertext, names, hashes, review_if_no_match, folded_hashes)
+                                    idempotency, content, epoch, wrapped_key, ciphertext, names, hashes, review_if_no_match, folded_hashes, subject_keys)
         SELECT submission.id, submission.kind, submission.regimes, submission.channel,
                CASE WHEN submission.needs_approval THEN 'awaiting-approval' WHEN ledger.is_manual_kind(submission.kind) THEN 'in-review' ELSE 'open' END,
                submission.received_at, submission.acknowledge_by, submission.answer_by, submission.subject_hash, submission.idempotency_hash, submission.content_hash, submission.key_epoch,
-               submission.wrapped_key, submission.ciphertext, submission.names, submission.exact_hashes, submission.review_if_no_match, nullif(submission.folded_hashes, '{}')
+               submission.wrapped_key, submission.ciphertext, submission.names, submission.exact_hashes, submission.review_if_no_match, nullif(submission.folded_hashes, '{}'),
+               submission.subject_keys
         FROM unnest(submissions) submission ORDER BY submission.idempotency_hash, submission.id
         ON CONFLICT DO NOTHING
         RETURNING id)
@@ -51,14 +56,17 @@ BEGIN
     -- Closed requests are in another table. Check it only now, with a new snapshot: a transaction
     -- that was moving a duplicate there must have committed before the insert above could succeed.
     -- Unlike EXISTS, these subqueries cannot be planned as a scan of all closed requests.
-    SELECT array_agg(r.id) INTO closed_ids FROM ledger.request r
+    SELECT array_agg(r.id) INTO duplicate_ids FROM ledger.request r
     WHERE r.id = ANY (new_ids)
       AND (r.id = (SELECT c.id FROM ledger.closed c WHERE c.id >= r.id ORDER BY c.id LIMIT 1)
            OR r.idempotency = (SELECT c.idempotency FROM ledger.closed c WHERE c.idempotency >= r.idempotency
                                ORDER BY c.idempotency LIMIT 1));
-    IF closed_ids IS NOT NULL THEN
-        DELETE FROM ledger.request WHERE id = ANY (closed_ids);
-        new_ids := ARRAY(SELECT new_id FROM unnest(new_ids) new_id WHERE new_id <> ALL (closed_ids));
+    IF has_repeatable THEN
+        duplicate_ids := duplicate_ids || ledger.absorb_repetitions(submissions, ARRAY(SELECT unnest(new_ids) EXCEPT SELECT unnest(duplicate_ids)), actor);
+    END IF;
+    IF duplicate_ids <> '{}' THEN
+        DELETE FROM ledger.request WHERE id = ANY (duplicate_ids);
+        new_ids := ARRAY(SELECT new_id FROM unnest(new_ids) new_id WHERE new_id <> ALL (duplicate_ids));
     END IF;
 
     INSERT INTO ledger.subject_index (request, search_hash)
@@ -90,6 +98,12 @@ BEGIN
         PERFORM ledger.create_steps(new_ids, new_options, targets, queues);
         PERFORM ledger.apply_options(new_ids, new_options);
     END IF;
+    IF has_exports THEN
+        PERFORM ledger.index_access_requests(new_ids);
+    END IF;
+    -- The first condition spares most batches the search, and the second the call.
+    PERFORM ledger.await_exports(new_ids) WHERE EXISTS (SELECT FROM ledger.access_key) AND EXISTS (
+        SELECT FROM ledger.access_key k WHERE k.subject_key = ANY (ARRAY(SELECT unnest(s.subject_keys || s.search_hashes) FROM unnest(submissions) s)));
 
     IF cardinality(new_ids) = cardinality(ids) THEN
         RETURN QUERY SELECT submission.n::integer, 'new', submission.id FROM unnest(ids) WITH ORDINALITY AS submission (id, n);
@@ -104,13 +118,15 @@ BEGIN
                 WHEN stored.content IS NOT NULL THEN 'conflict'
                 ELSE 'unknown' END,
            coalesce(stored.id, submission.id)
-    FROM (SELECT s.id, s.idempotency_hash, s.content_hash, s.ordinality FROM unnest(submissions) WITH ORDINALITY s) submission (id, idempotency, content, n)
+    FROM (SELECT s.id, s.idempotency_hash, s.content_hash, s.ordinality, ledger.repetition_key(submissions[s.ordinality])
+          FROM unnest(submissions) WITH ORDINALITY s) submission (id, idempotency, content, n, repetition_key)
     LEFT JOIN LATERAL (
         SELECT candidate.id, candidate.content FROM (
             SELECT 1 AS rank, r.id, r.content FROM ledger.request r WHERE r.idempotency = submission.idempotency
             UNION ALL SELECT 2, c.id, c.content FROM ledger.closed c WHERE c.idempotency = submission.idempotency
             UNION ALL SELECT 3, r.id, r.content FROM ledger.request r WHERE r.id = submission.id
-            UNION ALL SELECT 4, c.id, c.content FROM ledger.closed c WHERE c.id = submission.id) candidate
+            UNION ALL SELECT 4, c.id, c.content FROM ledger.closed c WHERE c.id = submission.id
+            UNION ALL SELECT 5, known.request, known.content FROM ledger.repetition known WHERE known.idempotency = submission.repetition_key) candidate
         ORDER BY candidate.rank LIMIT 1) stored ON true;
 END
 $$;

@@ -54,6 +54,28 @@ BEGIN
 END
 $$;
 
+-- Marks those of these closed deletion requests whose exceptions and retention rules have kept all data that they found,
+-- and returns their IDs. Their outcome is a denial, so lookups must not report an erasure.
+CREATE OR REPLACE FUNCTION ledger.mark_fully_retained(request_ids uuid[]) RETURNS uuid[]
+LANGUAGE sql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+    WITH marked AS (
+        UPDATE ledger.closed c SET kept_everything = true
+        WHERE c.id = ANY (request_ids) AND (
+            SELECT bool_or(step.facts ?| '{exception,retained}') AND NOT bool_or(CASE
+                WHEN step.facts ?| '{exception,reason,attestation}' THEN step.facts ? 'erased' AND NOT step.facts @> '{"found": false}'
+                    OR step.facts @> '{"attestation": "done"}' OR step.facts @> '{"reason": "erased-by-hand"}'
+                WHEN step.facts ? 'retained' THEN NOT step.facts ? 'erased' OR step.facts @? '$.erased[*] ? (!exists(@.rows) || @.rows.* > 0)'
+                ELSE NOT step.facts @> '{"found": false}' END)
+            -- Only erasure steps lack `operation`.
+            FROM jsonb_path_query(c.steps, '$[*] ? (!exists(@.operation)).evidence') step (facts))
+        RETURNING c.id)
+    SELECT ARRAY(SELECT id FROM marked)
+$$;
+
+-- Returns when a closed request erased its data subject, or null if it did not.
+CREATE OR REPLACE FUNCTION ledger.erasure_time(c ledger.closed) RETURNS timestamptz IMMUTABLE
+    RETURN CASE WHEN c.kind = 'deletion' AND c.state IN ('closed', 'nobody-found') AND c.kept_everything IS NULL THEN c.closed_at END;
+
 -- Copies the search hashes of completed deletion requests to the suppression list before the requests are purged, so
 -- that lookups still report the erasure in any spelling; ledger.erased has only the exact ones. An identifier that
 -- another account shares is not marked as erased.
@@ -62,7 +84,7 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     INSERT INTO ledger.suppression (hash, request, since, erased, purposes)
     SELECT indexed.search_hash, c.id, c.closed_at, NOT bool_or(indexed.shared), '{}'::text[]
     FROM ledger.closed c JOIN ledger.subject_index indexed ON indexed.request = c.id
-    WHERE c.id = ANY (request_ids) AND c.kind = 'deletion' AND c.state IN ('closed', 'nobody-found')
+    WHERE c.id = ANY (request_ids) AND ledger.erasure_time(c) IS NOT NULL
     GROUP BY 1, 2, 3
     ON CONFLICT (hash, request) DO UPDATE SET erased = excluded.erased
 $$;
@@ -154,8 +176,7 @@ BEGIN
         SELECT s.request, s.since, s.purposes, CASE WHEN s.erased THEN s.since END
         FROM (SELECT * FROM ledger.suppression stored WHERE stored.request = ANY (suppressed_ids) OFFSET 0) s WHERE s.hash = ANY (parts)
         UNION ALL
-        SELECT indexed.request, NULL, '{}', (SELECT CASE WHEN c.kind = 'deletion' AND c.state IN ('closed', 'nobody-found') THEN c.closed_at END
-                                       FROM ledger.closed c WHERE c.id = ANY (ARRAY[indexed.request]))
+        SELECT indexed.request, NULL, '{}', (SELECT ledger.erasure_time(c) FROM ledger.closed c WHERE c.id = ANY (ARRAY[indexed.request]))
         FROM (SELECT * FROM ledger.subject_index stored WHERE stored.request = ANY (indexed_ids) OFFSET 0) indexed WHERE indexed.search_hash = ANY (parts) AND NOT indexed.shared
         UNION ALL
         SELECT e.request, NULL, '{}', e.erased_at FROM ledger.erased e WHERE e.hash = rarest AND e.request = ANY (erased_ids);
@@ -266,8 +287,7 @@ BEGIN
                 WHERE s.hash = substring(lookup.hash FOR 16) AND (s.names && string_to_array(lookup.overriding, ',')) IS NOT TRUE
                 UNION ALL
                 -- Erasures whose closed requests have not been purged yet.
-                SELECT '{}', (SELECT CASE WHEN c.kind = 'deletion' AND c.state IN ('closed', 'nobody-found') THEN c.closed_at END
-                              FROM ledger.closed c WHERE c.id = ANY (ARRAY[indexed.request]))
+                SELECT '{}', (SELECT ledger.erasure_time(c) FROM ledger.closed c WHERE c.id = ANY (ARRAY[indexed.request]))
                 FROM ledger.subject_index indexed WHERE indexed.search_hash = substring(lookup.hash FOR 16) AND NOT indexed.shared AND lookup.overriding IS NULL
                 UNION ALL
                 -- Erasures whose records an earlier release has purged.

@@ -109,6 +109,8 @@ BEGIN
     IF FOUND THEN
         PERFORM ledger.reopen_partial_opt_outs();
     END IF;
+    -- A workflow with only manual targets has no claims that would do this.
+    PERFORM ledger.recheck_export_waits();
     UPDATE ledger.queue q SET manual = NOT q.manual FROM ledger.target t WHERE t.name = q.target AND q.manual <> (t.regions = '{}');
 
     -- Workers ignore manual queues, so no claim would make their leased and waiting steps ready again.

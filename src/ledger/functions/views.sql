@@ -13,6 +13,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         'extended_to', r.extended_to, 'extension_reason', r.extension_reason, 'fetch_by', ledger.export_expiry(r),
         'extension_notice_at', ledger.extension_notice_time(r.id),
         'assignee', r.assignee, 'note_count', cardinality(r.notes),
+        'awaited_access', ledger.awaited_access(r),
         'waiting_for', ledger.waiting_for(r), 'purposes', ledger.purposes_of(r.kind, r.purposes), 'source', nullif(r.source, 'portal'),
         'portal_opt_out', nullif(r.source = 'portal', false),
         'appeal', ledger.appeal_view(r.id), 'manual_work', CASE r.state WHEN 'in-review' THEN ledger.manual_work(r) END,

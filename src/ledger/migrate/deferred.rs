@@ -131,6 +131,17 @@ const WORK: &[(i32, &[Work])] = &[
             "ledger.step (deadline) WHERE state = 'waiting' AND last_failure = 'legal-hold'",
         )],
     ),
+    (
+        59,
+        &[
+            Work::Index("request_by_subject", "ledger.request (subject)"),
+            Work::Statement(
+                "DELETE FROM ledger.erased e USING ledger.partial_erasure p \
+                 WHERE (e.hash, e.name, e.request) = (p.hash, p.name, p.request) AND p.request IN ( \
+                     SELECT unnest(ledger.mark_fully_retained(ARRAY(SELECT request FROM ledger.partial_erasure))))",
+            ),
+        ],
+    ),
 ];
 
 /// Runs the pending work.

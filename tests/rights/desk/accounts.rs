@@ -302,6 +302,11 @@ async fn data_under_erased_account_needs_staff(fixture: &DeskFixture) {
             view.state == RequestState::AwaitingApproval,
             earlier.is_some()
         );
+        // The later deletions would wait for an access request.
+        let withdrawal = ledger
+            .gateway
+            .apply_action(id, "ada", &RequestAction::Withdraw);
+        assert_eq!(withdrawal.await, Ok(ActionOutcome::Applied));
         earlier
     };
     let address = "kim@mail.example";

@@ -28,7 +28,8 @@ async fn accepts_utf8_bom_and_explains_malformed_json() {
         let mut client = gateway.client("forms-token");
         let single =
             format!(r#"{{"kind":"deletion","identifiers":{{"customerId":"{CANARY}-Zoë"}}}}"#);
-        let bulk = format!(r#"{{"requests":[{{"request":{single}}}]}}"#);
+        let other = single.replace("Zoë", "Noël");
+        let bulk = format!(r#"{{"requests":[{{"request":{other}}}]}}"#);
 
         for (path, text, status) in [
             ("/v1/requests", &single, 201),

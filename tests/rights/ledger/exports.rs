@@ -16,6 +16,10 @@ use crate::with_timeout;
 fn request_of_kind(kind: PrivacyRequestKind) -> Submission {
     Submission {
         kind,
+        // The deletions of these tests are another data subject's.
+        identifiers: [("email", "ada@example.org"), ("customerId", "4712")]
+            .into_iter()
+            .collect(),
         ..unique_deletion(true)
     }
 }

@@ -106,16 +106,13 @@ impl ImportJob {
         channel: String,
         is_verified: bool,
     ) -> Self {
-        let rows = sheet.rows.iter().enumerate();
-        let requests =
-            rows.filter(|(_, (_, disposition))| matches!(disposition, RowDisposition::Submit(_)));
         Self {
             desk,
             user,
             keyring,
             channel,
             is_verified,
-            request_indices: requests.map(|(index, _)| index).collect(),
+            request_indices: sheet.submission_order(),
             sheet: Arc::new(sheet),
             processed: 0,
             outcomes: SubmissionOutcomes::new(),
@@ -309,6 +306,7 @@ fn prepare_row(
         keyring,
     )?;
     approval::require_approval(desk, &mut prepared);
+    prepared.encrypted.may_repeat = true;
     Ok(prepared)
 }
 

@@ -64,7 +64,8 @@ pub struct VisitorOptOut {
 /// Submit a request for a verified mailbox.
 ///
 /// A 201 response means that the request is durably stored. A session can submit one request of each kind, and repeating the call returns
-/// the same ID. The request awaits approval unless `spec.portal.autoApprove` lists its kind.
+/// the same ID, as does repeating an open request of the same mailbox in a later session. The request awaits approval unless
+/// `spec.portal.autoApprove` lists its kind.
 #[utoipa::path(
     post, path = "/v1/portal/requests", tag = "portal", operation_id = "submitVerifiedRequest",
     params(("Portal-Session" = String, Header, description = "The visitor's token")),
@@ -201,11 +202,12 @@ fn validate(visit: &Visit, mut body: Value, address: &Recipient) -> Result<Submi
 async fn store(visit: &Visit, mut submission: Submission, key: &str) -> Result<Uuid, Problem> {
     let gateway = &visit.gateway;
     submission.idempotency_key = Some(scoped_idempotency_key(CALLER, key));
-    let prepared = prepare_validated(
+    let mut prepared = prepare_validated(
         submission,
         SubmissionMode::Single,
         &gateway.settings.keyring(),
     )?;
+    prepared.encrypted.may_repeat = prepared.submission.options.mailbox_verified;
     let labels = SubmissionLabels::new(&prepared.submission, prepared.deadlines.governing);
     let (id, deadline) = (prepared.submission.id, Instant::now() + SUBMISSION_TIMEOUT);
     let (outcome, result) = match gateway

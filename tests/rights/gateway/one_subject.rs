@@ -1,0 +1,100 @@
+//! Tests what the API reports about several requests of one data subject.
+
+use domicile::ledger::{AttemptResult, FinishedStep};
+use domicile::requests::model::FinalOutcome;
+
+use super::fixture::targets;
+use super::*;
+use crate::gateway_client::GatewayClient;
+use crate::ledger::{REGION, absent_result};
+
+fn request_of(kind: &str, email: &str) -> Value {
+    json!({"kind": kind, "identifiers": {"customerId": "1", "email": email}})
+}
+
+async fn import(client: &mut GatewayClient, request: &Value) -> Value {
+    let body = json!({"requests": [{"request": request}]});
+    client.post("/v1/requests/bulk", &body).await.body["results"][0].clone()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_of_one_data_subject_have_an_order_and_count_once() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        fixture.kube.grant("ada", &["list", "get", "create"]);
+        fixture.kube.grant("form", &["create"]);
+        let gateway = fixture.start_gateway(&[]).await;
+        let (mut ada, mut form) = (gateway.client("ada-token"), gateway.client("form-token"));
+
+        let access = ada
+            .submit(None, &request_of("access", "ana@x.example"))
+            .await
+            .id();
+        let deletion = ada
+            .submit(None, &request_of("deletion", "ana@x.example"))
+            .await
+            .id();
+        let view = ada.get(&format!("/v1/requests/{deletion}")).await.body;
+        assert_eq!(
+            [&view["waitingFor"], &view["awaitedAccess"]],
+            ["export", &access]
+        );
+
+        let row = request_of("deletion", "Ana@X.example");
+        let result = import(&mut ada, &row).await;
+        assert_eq!(
+            [&result["status"], &result["id"]],
+            [&json!(200), &json!(deletion)]
+        );
+        // This caller must not learn of the request.
+        assert_eq!(import(&mut form, &row).await["status"], 201);
+
+        let mut ids = BTreeSet::new();
+        for email in ["Bo@x.example", "bo@X.example"] {
+            let mut signal = request_of("opt-out", email);
+            signal["source"] = json!("gpc");
+            ids.insert(form.submit(None, &signal).await.id());
+        }
+        assert_eq!(ids.len(), 1);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lookup_reports_no_erasure_after_a_deletion_that_kept_everything() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        fixture.kube.grant("ada", &["list", "get", "create", "update", "approve", "hold", "lookup"]);
+        let (worker, gateway) = (fixture.worker(), fixture.start_gateway(&[]).await);
+        let mut ada = gateway.client("ada-token");
+        let retained = |rows: u8| json!({"found": true, "erased": [{"rows": {"customer": rows}}], "retained": [{"table": "invoice", "basis": "tax law", "rows": 1}]});
+        // The first target has an exception, and the others report this evidence.
+        let cases = [(json!({"found": false}), false), (retained(0), false), (retained(1), true), (json!({"found": true}), true)];
+        let mut subjects = Vec::new();
+        for (n, (evidence, is_erased)) in cases.iter().enumerate() {
+            let request = canary_request(n);
+            let id = ada.submit(None, &request).await.id();
+            let exception = json!({"targets": [targets()[0].name], "section": "Va. Code 59.1-582", "reason": "legal-claims"});
+            assert_eq!(ada.post(&format!("/v1/requests/{id}/exceptions"), &exception).await.status, 200);
+            for target in &targets()[1..] {
+                let claimed = worker.claim_erasures(&target.name, REGION, "w", 1, Duration::from_secs(600)).await.unwrap();
+                let result = AttemptResult::Done(FinalOutcome::Absent, serde_json::from_value(evidence.clone()).unwrap());
+                worker.finish_steps(&[FinishedStep { result, ..absent_result(&claimed[0]) }]).await.unwrap();
+            }
+            let view = ada.get(&format!("/v1/requests/{id}")).await.body;
+            assert_eq!(view["outcome"]["disposition"] == "denied", !is_erased, "{view}");
+            subjects.push(request["identifiers"].clone());
+        }
+
+        let superuser = fixture.superuser().await;
+        let purge = "UPDATE ledger.closed SET closed_at = '2020-01-01Z'; SELECT worker.purge_closed_requests(1, 100)";
+        for sql in ["", purge] {
+            superuser.batch_execute(sql).await.unwrap();
+            let lookup = ada.post("/v1/lookups", &json!({"subjects": subjects})).await.body;
+            for (n, (_, is_erased)) in cases.iter().enumerate() {
+                assert_eq!(lookup["results"][n]["erasedAt"].is_string(), *is_erased, "{lookup}");
+            }
+        }
+    })
+    .await;
+}
