@@ -9,7 +9,7 @@ mod coverage;
 mod key_rotation;
 mod subjects;
 
-pub use subjects::UnresolvedHold;
+pub use subjects::{ActiveHold, UnresolvedHold};
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -167,6 +167,7 @@ impl Casework {
             "basis": hold.basis,
             "excluded_targets": excluded_targets,
             "review_by": review_by,
+            "waived_names": if hold.incomplete { &workflow.identifiers[..] } else { &[] },
             "hashes": Vec::from_iter(hashes.iter().map(encode_bytea)),
             "key_fingerprint": encode_bytea(hash_key),
             "content": encode_bytea(keyring.hash_input(id, &[&content.to_string()])),

@@ -91,6 +91,7 @@ const MIGRATIONS: &[Migration] = &[
     (57, "safe_defaults", ""),
     (58, "no_deferred_findings", include_str!("migrations/0058_no_deferred_findings.sql")),
     (59, "subject_order", include_str!("migrations/0059_subject_order.sql")),
+    (60, "waived_identifiers", include_str!("migrations/0060_waived_identifiers.sql")),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

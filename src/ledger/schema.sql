@@ -250,6 +250,8 @@ CREATE TABLE ledger.legal_hold (
     resolved_at timestamp with time zone,
     -- True from the release until staff decide on retained data. Null if active or none was retained.
     awaits_decision boolean,
+    -- The identifiers that the workflow had when the hold was placed as incomplete. The hold may lack only these.
+    waived_names text[],
     PRIMARY KEY (id),
     CHECK (basis = ANY (ARRAY['litigation'::text, 'law-enforcement'::text, 'regulatory'::text, 'other'::text])),
     CHECK (hashes <> '{}'::bytea[])

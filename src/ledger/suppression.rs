@@ -206,7 +206,8 @@ fn hash_spellings(keyring: &Keyring, key: &LookupKey) -> Vec<Vec<u8>> {
         spelling
             .iter()
             .fold(vec![Vec::new()], |prefixes: Vec<Vec<u8>>, (name, form)| {
-                let hashes = keyring.hash_under_all_names(name, form);
+                let names = scheme.names_of_value(name, form).into_iter();
+                let hashes: Vec<_> = names.map(|name| keyring.hash(name, form)).collect();
                 let extended = prefixes
                     .iter()
                     .flat_map(|p| hashes.iter().map(move |h| [&p[..], &h[..]].concat()));

@@ -8,7 +8,8 @@ use domicile_api::rights_targets::{Comparison, ComparisonMode, OptOutRule, Retai
 use uuid::Uuid;
 
 use crate::identifier_variants::{
-    canonical_address, code_variants, international_phone_number, normalize, phone_variants,
+    canonical_address, code_variants, international_phone_number, is_email_address, normalize,
+    phone_variants,
 };
 use crate::model::Identifiers;
 use crate::workflow_file::{System, Workflow};
@@ -21,6 +22,8 @@ pub struct IdentifierScheme {
     pub known_names: Vec<String>,
     /// The comparisons that ignore punctuation, by identifier.
     comparisons: BTreeMap<String, Comparison>,
+    /// The IDs that the account lookup yields.
+    account_ids: BTreeSet<String>,
     /// The identifiers that a rule compares character by character.
     exact_names: BTreeSet<String>,
     /// The sorted names of each set of identifiers by which a rule selects one data subject.
@@ -44,6 +47,7 @@ impl IdentifierScheme {
         }
         if let Some(resolution) = &workflow.resolve {
             scheme.add_rule(&resolution.columns, &resolution.compare, true);
+            scheme.account_ids.extend(resolution.yields.keys().cloned());
         }
         for target in &workflow.targets {
             match &target.system {
@@ -109,6 +113,24 @@ impl IdentifierScheme {
     pub fn names<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         let former = self.renames.iter().filter(move |(_, to)| *to == name);
         std::iter::once(name).chain(former.map(|(from, _)| from.as_str()))
+    }
+
+    /// Returns the names under which a value may have been hashed. An email address is the same mailbox
+    /// under every name that can hold one. Equal IDs under two names are usually two data subjects.
+    #[must_use]
+    pub fn names_of_value<'a>(&'a self, name: &'a str, value: &str) -> BTreeSet<&'a str> {
+        let mut names: BTreeSet<&str> = self.names(name).collect();
+        if is_email_address(value) {
+            let can_hold_address =
+                |name: &&str| !self.account_ids.contains(*name) && !self.ignores_punctuation(name);
+            names.extend(
+                self.known_names
+                    .iter()
+                    .map(String::as_str)
+                    .filter(can_hold_address),
+            );
+        }
+        names
     }
 
     /// Returns whether rules select data subjects by other identifiers, but never by this one. It may

@@ -30,6 +30,8 @@ pub struct HeldSubjects {
     spellings: BTreeSet<(String, String)>,
     /// The identifier names of each of the target's rules.
     rule_names: Vec<Vec<String>>,
+    /// Set if a rule could erase a held data subject's rows without matching the hold.
+    unevaluable: Option<TargetError>,
 }
 
 /// Returns an error that pauses the whole target.
@@ -64,11 +66,21 @@ impl HeldSubjects {
             .as_ref()
             .is_none_or(|(d, w)| *d != digest || w != workflow)
         {
-            let subjects = ledger.held_subjects(keys, target).await;
-            self.subjects = subjects
+            let holds = ledger.active_holds(keys, target).await;
+            let holds = holds
                 .map_err(|error| blocked(&format!("the legal holds cannot be read: {error}")))?;
             let targets = workflow.targets.iter().filter(|t| t.name == target);
             self.rule_names = Vec::from_iter(targets.flat_map(|t| t.system.needs()));
+            self.unevaluable = holds.iter().find_map(|hold| {
+                let names = self.rule_names.iter().find(|names| !hold.can_evaluate(names))?;
+                Some(blocked(&format!(
+                    "the legal hold {} lacks {}, by which a rule erases: place the hold again with that identifier, or as incomplete if \
+                     the data subject has none, and then release the original",
+                    hold.id,
+                    names.join(" and ")
+                )))
+            });
+            self.subjects = holds.into_iter().map(|hold| hold.spellings).collect();
             let pairs = self.subjects.iter().flat_map(Identifiers::iter);
             self.spellings = pairs
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -83,7 +95,7 @@ impl HeldSubjects {
                     .any(|former| former.name == *name)
         };
         match self.spellings.iter().find(|(name, _)| !is_declared(name)) {
-            None => Ok(()),
+            None => self.unevaluable.clone().map_or(Ok(()), Err),
             Some((name, _)) => Err(blocked(&format!(
                 "a legal hold uses the identifier {name}, which the workflow no longer has: add {{name: {name}, renamedTo: NEW}} to \
                  spec.formerIdentifiers"

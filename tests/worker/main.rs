@@ -19,6 +19,7 @@ mod config_changes;
 mod exports;
 mod faults;
 mod fixture;
+mod hold_identifiers;
 mod logs;
 mod multi_cluster;
 mod one_account;

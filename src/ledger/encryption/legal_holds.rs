@@ -24,7 +24,7 @@ impl Keyring {
         let mut hashes = Vec::new();
         for (name, value) in spellings.iter() {
             // Open requests may predate a rename.
-            let names = scheme.names(name);
+            let names = scheme.names_of_value(name, value).into_iter();
             hashes.extend(names.map(|name| truncate_hash(keys.hash(name, value)).to_vec()));
         }
         (hashes, keys.hash_fingerprint)

@@ -260,6 +260,7 @@ BEGIN
     PERFORM ledger.require_quorum_commit();
     PERFORM pg_advisory_xact_lock(hashtext('ledger.legal_hold'));
     SELECT clock_timestamp(), now(), actor, NULL INTO h.placed_at, h.wrapped_at, h.placed_by, h.released_at;
+    h.waived_names := coalesce(h.waived_names, ARRAY(SELECT n.name FROM ledger.identifier_name n ORDER BY 1));
     INSERT INTO ledger.legal_hold SELECT h.* ON CONFLICT DO NOTHING;
     IF NOT FOUND THEN
         RETURN (SELECT CASE WHEN existing.content = h.content AND existing.released_at IS NULL THEN 'already' ELSE 'hold-id-reused' END
@@ -339,6 +340,12 @@ CREATE OR REPLACE FUNCTION worker.held_subjects(target_name text) RETURNS TABLE 
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT h.id, h.epoch, h.wrapped_key, h.spellings FROM ledger.legal_hold h
     WHERE h.released_at IS NULL AND h.spellings IS NOT NULL AND target_name <> ALL (h.excluded_targets)
+$$;
+
+-- Returns the names of the identifiers that a hold may lack.
+CREATE OR REPLACE FUNCTION worker.waived_names(hold_id uuid) RETURNS text[]
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+    SELECT coalesce((SELECT h.waived_names FROM ledger.legal_hold h WHERE h.id = hold_id), '{}')
 $$;
 
 -- Returns the active holds whose accounts no worker has looked up, if the workflow resolves identities. A lookup needs

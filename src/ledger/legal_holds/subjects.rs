@@ -18,7 +18,7 @@ use domicile_requests::model::Identifiers;
 use domicile_requests::workflow_file::Workflow;
 
 const HELD_SUBJECTS_QUERY: Query = Query {
-    sql: "SELECT * FROM worker.held_subjects($1)",
+    sql: "SELECT *, worker.waived_names(id) FROM worker.held_subjects($1)",
     types: &[Type::TEXT],
     timeout: Duration::from_secs(5),
 };
@@ -60,6 +60,24 @@ fn decrypt_spellings(keyring: &Keyring, row: &Row) -> Result<Identifiers, Casewo
         row.try_get(2)?,
         row.try_get(3)?,
     )?)
+}
+
+/// A hold that a worker enforces.
+pub struct ActiveHold {
+    pub id: Uuid,
+    pub spellings: Identifiers,
+    /// The current names of the identifiers that staff have stated the data subject not to have.
+    waived_names: Vec<String>,
+}
+
+impl ActiveHold {
+    /// Returns whether the hold tells if a rule with these identifiers selects its data subject. If not,
+    /// the rule is newer than the hold.
+    #[must_use]
+    pub fn can_evaluate(&self, names: &[String]) -> bool {
+        names.iter().any(|name| self.spellings.has(name))
+            || names.iter().all(|name| self.waived_names.contains(name))
+    }
 }
 
 /// A hold whose accounts are due for a lookup.
@@ -158,10 +176,28 @@ impl Ledger {
         keyring: &Keyring,
         target: &str,
     ) -> Result<Vec<Identifiers>, CaseworkError> {
+        let holds = self.active_holds(keyring, target).await?;
+        Ok(holds.into_iter().map(|hold| hold.spellings).collect())
+    }
+
+    /// Returns the holds that cover a target.
+    pub async fn active_holds(
+        &self,
+        keyring: &Keyring,
+        target: &str,
+    ) -> Result<Vec<ActiveHold>, CaseworkError> {
         let rows = self.pool.query(&HELD_SUBJECTS_QUERY, &[&target]).await?;
-        rows.iter()
-            .map(|row| decrypt_spellings(keyring, row))
-            .collect()
+        let scheme = keyring.scheme();
+        let rename = |name: String| scheme.renames.get(&name).cloned().unwrap_or(name);
+        let parse = |row: &Row| {
+            let waived_names: Vec<String> = row.try_get("waived_names")?;
+            Ok(ActiveHold {
+                id: row.try_get("id")?,
+                spellings: decrypt_spellings(keyring, row)?,
+                waived_names: waived_names.into_iter().map(rename).collect(),
+            })
+        };
+        rows.iter().map(parse).collect()
     }
 }
 

@@ -98,3 +98,28 @@ async fn lookup_reports_no_erasure_after_a_deletion_that_kept_everything() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holds_and_opt_outs_follow_an_address_under_another_name() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        fixture.kube.grant("ada", &["get", "create", "hold", "lookup"]);
+        let mut workflow = fixture.workflow();
+        workflow.identifiers.push("loginEmail".to_owned());
+        std::fs::write(fixture.path("workflow.json"), workflow.to_json().unwrap()).unwrap();
+        let gateway = fixture.start_gateway(&[]).await;
+        let mut ada = gateway.client("ada-token");
+
+        ada.submit(None, &request_of("opt-out", "quiet@x.example")).await.id();
+        let subjects = json!({"subjects": [{"loginEmail": "Quiet@x.example"}, {"loginEmail": "1"}]});
+        let results = &ada.post("/v1/lookups", &subjects).await.body["results"];
+        assert_eq!([&results[0]["optedOut"], &results[1]["optedOut"]], [&json!(["sale", "advertising"]), &json!([])]);
+
+        let hold = json!({"identifiers": {"email": "held@x.example"}, "basis": "regulatory", "reference": "R-5", "incomplete": true});
+        ada.post("/v1/holds", &hold).await.id();
+        let deletion = json!({"kind": "deletion", "identifiers": {"customerId": "2", "loginEmail": "held@x.example"}});
+        let id = ada.submit(None, &deletion).await.id();
+        assert_eq!(ada.get(&format!("/v1/requests/{id}")).await.body["waitingFor"], "hold");
+    })
+    .await;
+}
