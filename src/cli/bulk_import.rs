@@ -36,6 +36,7 @@ use domicile_api::names::rights::FRONT_DESK;
 use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_gateway::validate::MAX_RECEIPT_AGE;
 use domicile_operator::workflow::{effective_rules, observe::read_rules_files};
+use domicile_requests::identifier_scheme::IdentifierScheme;
 use domicile_spreadsheet::file_format::file_too_large;
 use domicile_spreadsheet::grid::MAX_FILE_BYTES;
 use domicile_spreadsheet::settings::{
@@ -184,8 +185,13 @@ pub fn import_context(workflow: &RightsWorkflow, now: Timestamp) -> WorkflowCont
                 .with_resolution(workflow.spec.resolve.as_ref()),
         ))
     });
+    let systems: Vec<_> = targets
+        .iter()
+        .filter_map(|target| target.system(None, targets))
+        .collect();
     WorkflowContext {
         identifiers: workflow.spec.identifiers.clone(),
+        scheme: IdentifierScheme::from_rules(workflow.spec.resolve.as_ref(), &systems),
         regimes: workflow.spec.regimes.clone(),
         requirements: requirements.collect(),
         max_age_days: i64::try_from(MAX_RECEIPT_AGE.as_secs() / 86_400).unwrap_or_default(),

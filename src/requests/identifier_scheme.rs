@@ -12,7 +12,7 @@ use crate::identifier_variants::{
     phone_variants,
 };
 use crate::model::Identifiers;
-use crate::workflow_file::{System, Workflow};
+use crate::workflow_file::{Resolution, System, Workflow};
 
 #[derive(Clone, Debug, Default)]
 pub struct IdentifierScheme {
@@ -35,7 +35,10 @@ impl IdentifierScheme {
     pub fn new(workflow: &Workflow) -> Self {
         let mut scheme = Self {
             known_names: workflow.identifiers.clone(),
-            ..Self::default()
+            ..Self::from_rules(
+                workflow.resolve.as_ref(),
+                workflow.targets.iter().map(|target| &target.system),
+            )
         };
         for former in &workflow.former_identifiers {
             scheme.known_names.push(former.name.clone());
@@ -45,12 +48,22 @@ impl IdentifierScheme {
                 .map(|to| (former.name.clone(), to));
             scheme.renames.extend(rename);
         }
-        if let Some(resolution) = &workflow.resolve {
+        scheme
+    }
+
+    /// Returns the scheme without the names of the identifiers.
+    #[must_use]
+    pub fn from_rules<'a>(
+        resolution: Option<&Resolution>,
+        systems: impl IntoIterator<Item = &'a System>,
+    ) -> Self {
+        let mut scheme = Self::default();
+        if let Some(resolution) = resolution {
             scheme.add_rule(&resolution.columns, &resolution.compare, true);
             scheme.account_ids.extend(resolution.yields.keys().cloned());
         }
-        for target in &workflow.targets {
-            match &target.system {
+        for system in systems {
+            match system {
                 // These do not declare how they combine their identifiers.
                 System::Webhook(_) | System::Manual(_) => {}
                 System::PostgreSql {

@@ -2,12 +2,15 @@
 //! JSON body for the gateway (the HTTPS API that accepts requests).
 //!
 //! The key is derived from the request type, purposes, identifiers, laws and date received.
-//! Importing the same row again therefore does not create a second request.
+//! Importing the same row again therefore does not create a second request. The key has the
+//! identifiers as they are written, so that it matches the keys in ledgers and survives a change of
+//! the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_api::rights_targets::OptOutPurpose;
 use domicile_api::rights_workflow::Regime;
+use domicile_requests::identifier_scheme::IdentifierScheme;
 use domicile_rules::deadlines::{rules, rules::PrivacyRequestKind};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -74,20 +77,27 @@ impl ImportedRequest {
     #[must_use]
     pub fn idempotency_key(&self) -> String {
         let mut key = "table-".to_owned();
-        for byte in self.digest() {
+        for byte in self.digest(&self.identifiers.to_json()) {
             let digit = |n: u8| char::from_digit(n.into(), 16).unwrap_or_default();
             key.extend([digit(byte >> 4), digit(byte & 15)]);
         }
         key
     }
 
-    /// Returns the SHA-256 digest from which the idempotency key is formed.
-    #[must_use]
-    pub fn digest(&self) -> [u8; 32] {
+    /// Returns a digest that is the same for all spellings of the request's identifiers.
+    pub(crate) fn canonical_digest(&self, scheme: &IdentifierScheme) -> [u8; 32] {
+        let pairs = self
+            .identifiers
+            .iter()
+            .flat_map(|(name, values)| values.iter().map(move |value| (name, value)));
+        let canonical = scheme.canonical_identifiers(&pairs.collect());
+        self.digest(&json!(canonical.iter().collect::<Vec<_>>()))
+    }
+
+    fn digest(&self, identifiers: &Value) -> [u8; 32] {
         let laws: Vec<&str> = self.laws.iter().map(|law| rules(*law).id).collect();
         let received = self.received.to_string();
-        let mut text =
-            json!([1, self.kind, laws, self.identifiers.to_json(), received]).to_string();
+        let mut text = json!([1, self.kind, laws, identifiers, received]).to_string();
         text.extend(self.explicit_purposes().map(|list| list.to_string()));
         Sha256::digest(text).into()
     }

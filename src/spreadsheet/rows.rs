@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use domicile_api::rights_targets::OptOutPurpose;
 use domicile_api::rights_workflow::Regime;
+use domicile_requests::identifier_scheme::IdentifierScheme;
 use domicile_rules::deadlines::{rules, rules::PrivacyRequestKind};
 use jiff::ToSpan as _;
 use jiff::civil::Date;
@@ -201,8 +202,12 @@ impl<'t> RowParser<'t> {
             match self.parse_requests(row, &mut questions) {
                 Ok(requests) => {
                     for request in requests {
-                        let disposition =
-                            deduplicate(request, &mut first_by_digest, &mut dispositions);
+                        let disposition = deduplicate(
+                            request,
+                            &self.workflow.scheme,
+                            &mut first_by_digest,
+                            &mut dispositions,
+                        );
                         dispositions.push((row.number, disposition));
                     }
                 }
@@ -425,11 +430,12 @@ impl<'t> RowParser<'t> {
 /// caller must push the result to `dispositions` next.
 fn deduplicate(
     request: ImportedRequest,
+    scheme: &IdentifierScheme,
     first_by_digest: &mut HashMap<[u8; 32], usize>,
     dispositions: &mut [(u32, RowDisposition)],
 ) -> RowDisposition {
     let index = *first_by_digest
-        .entry(request.digest())
+        .entry(request.canonical_digest(scheme))
         .or_insert(dispositions.len());
     let Some((row, RowDisposition::Submit(earlier))) = dispositions.get_mut(index) else {
         return RowDisposition::Submit(request);

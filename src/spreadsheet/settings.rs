@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use domicile_api::rights_targets::{IdentifierRequirements, OptOutPurpose};
 use domicile_api::rights_workflow::Regime;
+use domicile_requests::identifier_scheme::IdentifierScheme;
 use domicile_rules::deadlines::rules::PrivacyRequestKind;
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -283,6 +284,8 @@ pub fn parse_row_decision(text: &str) -> Result<(String, RowAction), SettingErro
 pub struct WorkflowContext {
     /// The names of the identifiers by which the workflow finds data subjects, such as `email`.
     pub identifiers: Vec<String>,
+    /// Decides which spellings of an identifier are the same.
+    pub scheme: IdentifierScheme,
     /// The laws under which requests may be submitted.
     pub regimes: Vec<Regime>,
     /// The name of each target (a system that holds personal data), with the identifiers that it

@@ -7,6 +7,7 @@ mod workbooks;
 
 use domicile_api::rights_targets::{IdentifierRequirements, System};
 use domicile_api::rights_workflow::Regime;
+use domicile_requests::identifier_scheme::IdentifierScheme;
 use domicile_rules::deadlines::rules::PrivacyRequestKind;
 use jiff::civil::date;
 
@@ -21,6 +22,7 @@ use crate::{ParsedSpreadsheet, parse_spreadsheet, results};
 fn test_workflow() -> WorkflowContext {
     WorkflowContext {
         identifiers: vec!["customerId".to_owned(), "email".to_owned()],
+        scheme: IdentifierScheme::default(),
         regimes: vec![Regime::UsCaCcpa, Regime::EuGdpr],
         requirements: vec![(
             "accounts".to_owned(),
@@ -322,6 +324,31 @@ fn access_requests_are_submitted_before_deletions() {
         .map(|(row, request)| format!("{row} {}", request.kind))
         .collect();
     assert_eq!(order, ["2 access", "3 access", "2 deletion"]);
+}
+
+#[test]
+fn rows_that_differ_only_in_the_spelling_of_an_address_are_one_request() {
+    let text = "customerId,email,request,received\n\
+        a1,Ana@Mail.example,deletion,2026-12-03\na1,ana@mail.example,deletion,2026-12-03\nA1,ana@mail.example,deletion,2026-12-03\n";
+    let spreadsheet = parse(text);
+    assert_eq!(row_summaries(&spreadsheet)[1], (3, "same as 2".to_owned()));
+    let requests = spreadsheet.requests();
+    assert_eq!(requests.len(), 2, "other identifiers may be case-sensitive");
+    // The key of earlier releases, so that an interrupted import resumes after an upgrade.
+    assert_eq!(
+        requests[0].1.idempotency_key(),
+        "table-718ed6475f5560a3f9d13f5a82cc12768b5efe7fef5cca0d3ec12dbcf31f4437"
+    );
+
+    let system = serde_json::json!({"type": "PostgreSQL", "erase": [
+        {"table": "customer", "where": {"email": "email"}, "compare": [{"column": "email", "like": "Exact"}]},
+    ]});
+    let workflow = WorkflowContext {
+        scheme: IdentifierScheme::from_rules(None, [&serde_json::from_value(system).unwrap()]),
+        ..test_workflow()
+    };
+    let exact = parse_spreadsheet(text.as_bytes(), &ImportSettings::default(), &workflow).unwrap();
+    assert_eq!(exact.requests().len(), 3);
 }
 
 #[test]

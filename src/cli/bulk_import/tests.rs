@@ -24,6 +24,7 @@ fn parse_args(flags: &[&str]) -> Result<ImportArgs, clap::Error> {
 fn sample_context() -> WorkflowContext {
     WorkflowContext {
         identifiers: vec!["customerId".to_owned(), "email".to_owned()],
+        scheme: IdentifierScheme::default(),
         regimes: Vec::new(),
         requirements: Vec::new(),
         max_age_days: 90,

@@ -32,6 +32,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use domicile_gateway::validate::MAX_RECEIPT_AGE;
 use domicile_ledger::encryption::Keyring;
+use domicile_requests::identifier_scheme::IdentifierScheme;
 use domicile_requests::workflow_file::Workflow;
 use domicile_spreadsheet::grid::MAX_FILE_BYTES;
 use domicile_spreadsheet::settings::{Ambiguity, ImportSettings, WorkflowContext};
@@ -274,6 +275,7 @@ fn parser_context(workflow: &Workflow, now: Timestamp) -> WorkflowContext {
     let targets = workflow.targets.iter();
     WorkflowContext {
         identifiers: workflow.identifiers.clone(),
+        scheme: IdentifierScheme::new(workflow),
         regimes: workflow.regimes.clone(),
         requirements: targets
             .map(|t| {

@@ -3,6 +3,7 @@
 use axum::body::Body;
 use axum::http::Request;
 use domicile::api::rights_desk::RequestKind;
+use domicile::requests::identifier_scheme::IdentifierScheme;
 use domicile::spreadsheet::parse_spreadsheet;
 use domicile::spreadsheet::results::AWAITING_APPROVAL;
 use domicile::spreadsheet::settings::{ImportSettings, WorkflowContext};
@@ -81,6 +82,7 @@ async fn spreadsheet_from_any_account_is_audited_and_waits_for_approval() {
             .map(|t| (t.name.clone(), t.system.requirements()));
         let facts = WorkflowContext {
             identifiers: workflow.identifiers.clone(),
+            scheme: IdentifierScheme::new(&workflow),
             regimes: workflow.regimes.clone(),
             requirements: requirements.collect(),
             max_age_days: 90,
