@@ -182,15 +182,14 @@ impl Ledger {
     }
 
     /// Replaces the findings that workers in `region` have reported for a target. `rules_digest` is
-    /// the [digest](Target::rules_digest) of the inspected rules, or `None` if the worker knows no
-    /// revision of the workflow.
+    /// the [digest](Target::rules_digest) of the inspected rules.
     ///
     /// Returns false, and stores nothing, if the ledger has a different digest for the target.
     pub async fn report_findings(
         &self,
         target: &str,
         region: &str,
-        rules_digest: Option<&str>,
+        rules_digest: &str,
         findings: &[Finding],
     ) -> Result<bool, LedgerError> {
         let params: [&(dyn ToSql + Sync); 4] = [&target, &region, &rules_digest, &Json(findings)];

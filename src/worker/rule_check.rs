@@ -292,7 +292,7 @@ impl RuleChecker {
         } else {
             FIRST_REPORT_ATTEMPTS
         } {
-            let (target, rules) = (&self.target.name, Some(&*self.rules_digest));
+            let (target, rules) = (&self.target.name, &self.rules_digest);
             let call = self
                 .ledger
                 .report_findings(target, &self.region, rules, findings);

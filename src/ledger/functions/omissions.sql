@@ -122,8 +122,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
               SELECT * FROM ledger.late_rule_omissions(s.item ->> 'target', s.item -> 'evidence') WHERE s.item -> 'evidence' ? 'lateRules') o) AS o (listed)
 $$;
 
--- Stores the findings of a worker's coverage scan of a target. `digest` identifies the scanned rules, and is null if
--- the worker knows no revision of the workflow. Returns false, and stores nothing, if the target has different rules.
+-- Stores the findings of a worker's coverage scan of a target. `digest` identifies the scanned rules. Returns false,
+-- and stores nothing, if the target has different rules.
 --
 -- A scan with a blocking finding (`fails`) may be incomplete, so earlier omissions (`leaves-out`) are kept.
 CREATE OR REPLACE FUNCTION worker.report_findings(target_name text, region text, digest text, new_findings jsonb) RETURNS boolean
@@ -131,7 +131,7 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
 BEGIN
     PERFORM set_config('synchronous_commit', 'local', true);
-    IF digest IS NOT NULL AND NOT EXISTS (SELECT FROM ledger.target t WHERE t.name = target_name AND t.rules = digest) THEN
+    IF NOT EXISTS (SELECT FROM ledger.target t WHERE t.name = target_name AND t.rules = digest) THEN
         RETURN false;
     END IF;
     -- By now, the target is published and its system is known.

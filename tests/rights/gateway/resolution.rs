@@ -184,8 +184,9 @@ async fn failing_request_reports_cause_and_next_retry() {
         let (fixture, _gateway, worker, mut client) = start().await;
         let detail = "loan refers to patron: list loan in erase, too";
         let finding = Finding::new(Severity::Omission, "letters shows patron and isn't listed");
+        let rules = fixture.workflow().targets[0].rules_digest();
         let reported = worker
-            .report_findings("accounts", "here", None, &[finding])
+            .report_findings("accounts", "here", &rules, &[finding])
             .await;
         assert_eq!(reported, Ok(true));
         let failure = Some(("missing", "there is no table reader"));
@@ -420,7 +421,7 @@ async fn omission_holds_request_and_is_reported_with_its_remedy() {
         let history = history.with_object("audit.history");
         let rules = fixture.workflow().targets[0].rules_digest();
         let reported = worker
-            .report_findings("accounts", "here", Some(&rules), &[history])
+            .report_findings("accounts", "here", &rules, &[history])
             .await;
         assert_eq!(reported, Ok(true));
         let id = client.submit(None, &deletion_request("c-1")).await.id();

@@ -177,7 +177,7 @@ async fn blocker_is_listed_once_for_all_affected_requests() {
         let rules = targets[1].rules_digest();
         let accepted = fixture
             .worker
-            .report_findings("b", REGION, Some(&rules), &[history])
+            .report_findings("b", REGION, &rules, &[history])
             .await;
         assert_eq!(accepted, Ok(true));
         let only_b = fixture.submit(&unique_deletion(true), &targets[1..]).await;

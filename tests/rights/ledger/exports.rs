@@ -414,9 +414,10 @@ async fn export_is_held_while_rules_have_an_omission() {
         let targets = [target("a", &[REGION])];
         let fixture = LedgerFixture::with_targets(&targets).await;
         let findings = [Finding::new(Severity::Omission, "list history")];
+        let rules = targets[0].rules_digest();
         let accepted = fixture
             .worker
-            .report_findings("a", REGION, None, &findings)
+            .report_findings("a", REGION, &rules, &findings)
             .await;
         assert_eq!(accepted, Ok(true));
         let id = fixture
@@ -434,7 +435,10 @@ async fn export_is_held_while_rules_have_an_omission() {
         );
 
         // The table was dropped, so the worker no longer reports the omission.
-        let accepted = fixture.worker.report_findings("a", REGION, None, &[]).await;
+        let accepted = fixture
+            .worker
+            .report_findings("a", REGION, &rules, &[])
+            .await;
         assert_eq!(accepted, Ok(true));
         assert_eq!(fixture.worker.resume_held_requests().await, Ok(1));
         assert_eq!(fixture.state(id).await, RequestState::Ready);

@@ -326,10 +326,11 @@ async fn moved_target_keeps_its_steps_and_failed_steps_can_be_retried() {
         // Only findings from the target's current regions are kept, until a worker there stops
         // reporting them.
         let finding = Finding::new(Severity::Blocking, "table a isn't there");
+        let rules = target("a", &[REGION]).rules_digest();
         for region in [REGION, "there"] {
             fixture
                 .worker
-                .report_findings("a", region, None, std::slice::from_ref(&finding))
+                .report_findings("a", region, &rules, std::slice::from_ref(&finding))
                 .await
                 .unwrap();
         }
@@ -349,7 +350,7 @@ async fn moved_target_keeps_its_steps_and_failed_steps_can_be_retried() {
         );
         fixture
             .worker
-            .report_findings("a", REGION, None, &[])
+            .report_findings("a", REGION, &rules, &[])
             .await
             .unwrap();
         assert_eq!(fixture.counts().await.findings, []);
@@ -376,7 +377,7 @@ async fn moved_target_keeps_its_steps_and_failed_steps_can_be_retried() {
         );
         fixture
             .worker
-            .report_findings("a", REGION, None, &[])
+            .report_findings("a", REGION, &rules, &[])
             .await
             .unwrap();
         assert_eq!(fixture.get_request(id).await.steps[0].target_failure, None);

@@ -35,7 +35,7 @@ impl LedgerFixture {
         let rules = target.rules_digest();
         let accepted = self
             .worker
-            .report_findings(&target.name, REGION, Some(&rules), findings);
+            .report_findings(&target.name, REGION, &rules, findings);
         accepted.await.unwrap()
     }
 
