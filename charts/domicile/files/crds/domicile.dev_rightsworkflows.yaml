@@ -711,10 +711,8 @@ spec:
                     type: object
                   sharedAudience:
                     description: >-
-                      Whether the gateway and the desk also accept tokens with the audience
-                      `domicile`, which all workflows share. Any gateway that receives such a token can present
-                      it to the others. Set this to false once all clients use the workflow's own
-                      audience, `domicile.dev/NAMESPACE/WORKFLOW`. Defaults to true.
+                      Ignored. The gateway and the desk accept only tokens with the audience
+                      `domicile.dev/NAMESPACE/WORKFLOW`.
                     type: boolean
                   tolerations:
                     description: Tolerations for the gateway pods. They never override the residency policy.
@@ -1786,6 +1784,20 @@ spec:
                       minLength: 1
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
+                    disclose:
+                      description: >-
+                        Columns and fields to export although their names suggest a password, token,
+                        government ID or account number, such as `customer.iban`. Entries have the same
+                        form as in `withhold`, which takes precedence, but `*` by itself has no effect.
+                      items:
+                        maxLength: 320
+                        minLength: 1
+                        pattern: >-
+                          ^([*]|([^."\x{FFFD}]+|"([^"\x{FFFD}]|"")+")([.]([^."\x{FFFD}]+|"([^"\x{FFFD}]|"")+"))+)$
+                        type: string
+                      maxItems: 256
+                      type: array
+                      x-kubernetes-list-type: set
                     gcs:
                       description: >-
                         Connection settings and object name patterns for a Google Cloud Storage bucket.
@@ -2044,8 +2056,7 @@ spec:
                         caFrom:
                           description: >-
                             Reference to the Secret that holds the PEM-encoded CA certificate for verifying
-                            the brokers. Setting it enables TLS. If unset, TLS connections trust the public
-                            root CAs.
+                            the brokers. If unset, TLS connections trust the public root CAs.
                           properties:
                             secretKeyRef:
                               description: Reference to a key of a Secret in the same namespace.
@@ -2290,8 +2301,8 @@ spec:
                           type: object
                         tls:
                           description: >-
-                            Whether to connect with TLS. Setting `caFrom`, `clientCertificate`, `oauth` or
-                            `awsIam` always enables TLS. Otherwise, connections are not encrypted by default.
+                            Whether to connect with TLS. Defaults to true. `false` has no effect if
+                            `caFrom`, `clientCertificate`, `oauth` or `awsIam` is set.
                           type: boolean
                         topics:
                           description: Topics that hold personal data, each with its erasure method.
@@ -2816,8 +2827,8 @@ spec:
                         dataMap:
                           description: >-
                             Statements about the tables, columns and foreign keys that the rules do not
-                            erase. With a data map, anything that is neither covered by a rule nor declared here
-                            is an omission. If unset, omissions are guessed from names and keys.
+                            erase. Anything that is neither covered by a rule nor declared here is an omission,
+                            for which requests wait. `kubectl domicile discover --update` drafts the list.
                           items:
                             description: A statement about data that no rule erases.
                             properties:
@@ -2887,6 +2898,7 @@ spec:
                                   pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
                                   type: string
                                 maxItems: 64
+                                nullable: true
                                 type: array
                                 x-kubernetes-list-type: set
                               clearWith:
@@ -3008,6 +3020,7 @@ spec:
                                 description: "Map from column name to a constant value. The rule selects only rows that have all these values. Use it for polymorphic tables whose ID column refers to several entity types, as in `{item_type: User}`."
                                 maxProperties: 4
                                 minProperties: 1
+                                nullable: true
                                 type: object
                                 x-kubernetes-validations:
                                 - message: a column name must have 1 to 64 characters and no control characters
@@ -3942,8 +3955,8 @@ spec:
                         dataMap:
                           description: >-
                             Statements about the tables, columns and foreign keys that the rules do not
-                            erase. With a data map, anything that is neither covered by a rule nor declared here
-                            is an omission. If unset, omissions are guessed from names and keys.
+                            erase. Anything that is neither covered by a rule nor declared here is an omission,
+                            for which requests wait. `kubectl domicile discover --update` drafts the list.
                           items:
                             description: A statement about data that no rule erases.
                             properties:
@@ -4013,6 +4026,7 @@ spec:
                                   pattern: ^[ -~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$
                                   type: string
                                 maxItems: 64
+                                nullable: true
                                 type: array
                                 x-kubernetes-list-type: set
                               clearWith:
@@ -4134,6 +4148,7 @@ spec:
                                 description: "Map from column name to a constant value. The rule selects only rows that have all these values. Use it for polymorphic tables whose ID column refers to several entity types, as in `{item_type: User}`."
                                 maxProperties: 4
                                 minProperties: 1
+                                nullable: true
                                 type: object
                                 x-kubernetes-validations:
                                 - message: a column name must have 1 to 64 characters and no control characters
@@ -4827,8 +4842,9 @@ spec:
                       description: >-
                         Delay in seconds after an erasure before the target is checked a second time.
                         The second check catches data that a concurrent writer put back, such as a cache
-                        entry filled from an earlier read. If unset or 0, the erasure is verified only
-                        once.
+                        entry filled from an earlier read. The delay also follows the request's erasures
+                        at all other targets. Defaults to 2 for Redis, and otherwise to 0, which verifies
+                        the erasure only once.
                       format: int32
                       maximum: 86400
                       minimum: 0
@@ -5003,7 +5019,8 @@ spec:
                         dot-separated names to select a nested field, as in `customer.settings.api_key`.
                         `*` in place of a name matches any name. The entry `*` by itself withholds all of
                         the target's data, and the export then states only how many records were found.
-                        Erasure is not affected.
+                        Fields that are named like secrets are withheld without an entry. Erasure is not
+                        affected.
                       items:
                         maxLength: 320
                         minLength: 1
@@ -5363,7 +5380,7 @@ spec:
                     type: integer
                 type: object
               conditions:
-                description: "Conditions of the workflow. `Ready`: the workflow matches its spec. `Reconciling`: the operator is applying the spec. `Stalled`: manual intervention is required. `Resident`: gateways, workers and the desk run in permitted regions. `Respected`: the locations of the running pods are still permitted after any edits to the residency policy or to Regions. `TargetsReady`: no known problem prevents privacy requests from completing in a target. `RulesComplete`: the coverage scan found no omissions other than those in `spec.acceptedOmissions`. `Reviewed`: no privacy request is waiting for manual review. `KeysPresent`: the keys that decrypt open privacy requests are available. `DeadlinesFeasible`: all deadlines can be met without exceeding the `max` of any worker pool. `Scaled`: each region has the workers needed to meet the deadlines. `BacklogKnown`: the operator could read the backlog from the ledger. `Hardened`: only tokens with the workflow's own audience are accepted. `ClustersAgree`: the workflow is the same in all Kubernetes clusters of a multi-cluster ledger. `ErasuresVerified`: the last content scans were complete and found no erased data subject."
+                description: "Conditions of the workflow. `Ready`: the workflow matches its spec. `Reconciling`: the operator is applying the spec. `Stalled`: manual intervention is required. `Resident`: gateways, workers and the desk run in permitted regions. `Respected`: the locations of the running pods are still permitted after any edits to the residency policy or to Regions. `TargetsReady`: workers have checked the current rules, and no known problem prevents privacy requests from completing in a target. `RulesComplete`: the coverage scan found no omissions other than those in `spec.acceptedOmissions`. `Reviewed`: no privacy request is waiting for manual review. `KeysPresent`: the keys that decrypt open privacy requests are available. `DeadlinesFeasible`: all deadlines can be met without exceeding the `max` of any worker pool. `Scaled`: each region has the workers needed to meet the deadlines. `BacklogKnown`: the operator could read the backlog from the ledger. `Hardened`: only tokens with the workflow's own audience are accepted. `ClustersAgree`: the workflow is the same in all Kubernetes clusters of a multi-cluster ledger. `ErasuresVerified`: the last content scans were complete and found no erased data subject."
                 items:
                   properties:
                     lastTransitionTime:
