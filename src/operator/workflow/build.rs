@@ -50,8 +50,6 @@ pub struct BuildInput<'a> {
     /// Whether gateways and desks reject new requests. They still accept the calls that complete
     /// open ones.
     pub draining: bool,
-    /// Whether all gateways and desks accept the workflow's own token audience.
-    pub accepts_own_audience: bool,
 }
 
 /// The flag that makes a gateway or a desk refuse to serve exports.
@@ -69,14 +67,6 @@ fn frontend_command(input: &BuildInput<'_>, subcommand: &str) -> Vec<String> {
     // The `Hardened` condition looks for this flag: pods without it may accept the shared audience.
     command.push(format!("--audience={}", audience(input.workflow)));
     command
-}
-
-fn client_settings(input: &BuildInput<'_>) -> Value {
-    let mut data = json!({ "ca.crt": input.ca_bundle });
-    if input.accepts_own_audience {
-        data[names::AUDIENCE_KEY] = json!(audience(input.workflow));
-    }
-    data
 }
 
 fn audience(workflow: &RightsWorkflow) -> String {
@@ -149,7 +139,7 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
             ChildKind::ConfigMap,
             json!({
                 "metadata": component_metadata(&names::gateway_ca(&name), GATEWAY),
-                "data": client_settings(input),
+                "data": { "ca.crt": input.ca_bundle, names::AUDIENCE_KEY: audience(input.workflow) },
             }),
         ),
         (

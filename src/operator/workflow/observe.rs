@@ -14,7 +14,6 @@ use kube::{Api, Resource, ResourceExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::build::deployments::OWN_LOGINS_ANNOTATION;
 use super::child_kinds::ChildKind;
 use super::child_names::is_child;
 use super::clusters::ObservedClusters;
@@ -497,12 +496,6 @@ impl ObservedState {
             let component = pod.labels().get(labels::COMPONENT);
             component.is_some_and(|c| components.contains(&c.as_str())) && !is_pod_finished(pod)
         })
-    }
-
-    /// Returns whether a pod of these components predates [`OWN_LOGINS_ANNOTATION`].
-    pub(super) fn has_earlier_pods(&self, components: &[&str]) -> bool {
-        let mut pods = self.pods_of(components);
-        pods.any(|pod| !pod.annotations().contains_key(OWN_LOGINS_ANNOTATION))
     }
 
     #[must_use]

@@ -30,8 +30,6 @@ pub const HTTPS_PORT_NAME: &str = "https";
 /// The pod annotation that holds the hash of the startup configuration. A changed hash rolls the
 /// pods.
 const CONFIG_HASH_ANNOTATION: &str = "domicile.dev/config-hash";
-/// Marks the pods that accept the workflow's own token audience and use the ledger's own login.
-pub const OWN_LOGINS_ANNOTATION: &str = "domicile.dev/own-logins";
 /// The user ID that the image's processes run as.
 const RUN_AS_USER: i64 = 65532;
 /// The time that a terminating gateway has to finish in-flight requests.
@@ -219,7 +217,7 @@ pub(super) fn deployment(
         "template": {
             "metadata": {
                 "labels": labels,
-                "annotations": { CONFIG_HASH_ANNOTATION: config_hash(config), OWN_LOGINS_ANNOTATION: "true" },
+                "annotations": { CONFIG_HASH_ANNOTATION: config_hash(config) },
             },
             "spec": pod,
         },

@@ -88,7 +88,6 @@ pub(super) fn ensure_children(
         }),
         frontends_stopped,
         draining,
-        accepts_own_audience: !observed.has_earlier_pods(&[GATEWAY, DESK]),
     };
     let is_deployment = |(kind, _): &(ChildKind, String)| *kind == ChildKind::Deployment;
     if may_create || observed.children.keys().any(is_deployment) {

@@ -147,19 +147,15 @@ fn workflow_is_hardened_unless_a_pod_accepts_the_shared_audience() {
 }
 
 #[test]
-fn pods_of_an_earlier_release_keep_their_audience() {
-    let mut cluster = settled_cluster();
-    for is_replaced in [false, true] {
-        for pod in &mut cluster.observed.pods {
-            pod.annotations_mut().clear();
-        }
-        cluster.observed.pods.retain(|_| !is_replaced);
-        cluster.settle();
-        let published =
-            &cluster.observed.children[&(ChildKind::ConfigMap, names::gateway_ca("consumers"))];
-        assert_eq!(published.data["data"]["audience"].is_string(), is_replaced);
-        assert!(access(&cluster).ledger_login);
-    }
+fn audience_is_published_with_the_gateways_ca() {
+    let cluster = settled_cluster();
+    let published =
+        &cluster.observed.children[&(ChildKind::ConfigMap, names::gateway_ca("consumers"))];
+    assert_eq!(
+        published.data["data"]["audience"],
+        "domicile.dev/ns/consumers"
+    );
+    assert!(access(&cluster).ledger_login);
 }
 
 #[test]
