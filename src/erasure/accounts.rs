@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::polymorphic_columns::normalize_name;
 use crate::reach::{BoundRules, Reach};
 use crate::schema::{Column, Schema, Table, TableKind, TypeClass};
-use crate::table_name_matching::{entity_name, is_generic, is_named_after};
+use crate::table_name_matching::{NameMatch, entity_name, is_generic, is_named_after, match_name};
 use domicile_api::rights_targets::{Resolution, TableErasure};
 use domicile_api::schema_pattern::SchemaPattern;
 use domicile_requests::model::{Finding, Severity};
@@ -27,6 +27,11 @@ fn is_own_column(reach: &Reach<'_>, table: &Table, column: &String) -> bool {
     !names_other_entity && !reach.graph.is_foreign_key_column(table.oid, column)
 }
 
+/// Returns whether a column is named as its table's own ID: `id`, or `customer_id` in `customers`.
+fn is_own_id(table: &Table, column: &str) -> bool {
+    is_generic(column) || is_named_after(column, &table.name)
+}
+
 /// Returns the table that has one row for each account. In any other, a person may have many rows.
 fn account_table<'a>(reach: &Reach<'a>) -> Option<&'a Table> {
     let tables = reach.schema.tables.iter();
@@ -36,10 +41,9 @@ fn account_table<'a>(reach: &Reach<'a>) -> Option<&'a Table> {
             let rules = searching_rules(reach, table);
             let columns = rules.iter().flat_map(|rule| rule.columns.keys());
             let own: Vec<&String> = columns.filter(|c| is_own_column(reach, table, c)).collect();
-            let has_id = own.iter().any(|column| {
-                table.primary_key.contains(column)
-                    && (is_generic(column) || is_named_after(column, &table.name))
-            });
+            let has_id = own
+                .iter()
+                .any(|column| table.primary_key.contains(column) && is_own_id(table, column));
             let has_people = !own.is_empty() && table.holds_people();
             // The name of an archive or a history extends that of its original.
             (has_id || has_people).then_some(((!has_people, !has_id, table.name.len()), table))
@@ -162,7 +166,15 @@ pub(crate) fn check_partial_keys(reach: &Reach<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for table in &reach.schema.tables {
         for rule in searching_rules(reach, table) {
-            let missing = if table.holds_people() || accounts.is_some_and(|a| a.oid == table.oid) {
+            // A suffix would also match a join table, such as `group_users`.
+            let is_id = |column: &String| {
+                is_generic(column) || match_name(column, &table.name) == NameMatch::Exact
+            };
+            let is_history = accounts.is_some_and(|accounts| is_history(table, rule, accounts));
+            let missing = if table.holds_people()
+                || accounts.is_some_and(|a| a.oid == table.oid)
+                || rule.columns.keys().any(is_id) && !is_history
+            {
                 missing_key_columns(reach, table, rule)
             } else {
                 None
@@ -188,6 +200,12 @@ pub(crate) fn check_partial_keys(reach: &Reach<'_>) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Returns whether a table has the versions of each account, as `customer_history (id, revision)` does.
+fn is_history(table: &Table, rule: &TableErasure, accounts: &Table) -> bool {
+    let first = table.primary_key.first();
+    table.name_words().contains(&accounts.noun()) && first.is_some_and(|c| compares(rule, c))
 }
 
 fn compares(rule: &TableErasure, column: &str) -> bool {
@@ -234,8 +252,7 @@ fn missing_qualifiers<'t>(
         .filter(|(column, _)| accounts.primary_key.contains(column))
         .partition(|(_, identifier)| rule.columns.values().any(|name| name == *identifier));
     let is_ambiguous_id = |(column, _): &(&String, &String)| {
-        (is_generic(column) || is_named_after(column, &accounts.name))
-            && accounts.column(column).is_some_and(|c| !c.unique)
+        is_own_id(accounts, column) && accounts.column(column).is_some_and(|c| !c.unique)
     };
     let missing = unused.iter().filter_map(|(name, _)| table.column(name));
     let missing: Vec<&str> = missing

@@ -113,11 +113,20 @@ async fn rule_on_a_part_of_an_accounts_key_blocks_erasures() {
         CREATE TABLE orders (tenant_id int, customer_id int, n int, PRIMARY KEY (tenant_id, customer_id, n)); \
         CREATE TABLE account (id int, created_at date, PRIMARY KEY (id, created_at)); \
         CREATE TABLE account_history (id int, revision int, PRIMARY KEY (id, revision)); \
+        CREATE TABLE account_badge (tenant_id int, id int, PRIMARY KEY (tenant_id, id)); \
+        CREATE TABLE seat (id int, tenant_id int, PRIMARY KEY (id, tenant_id)); \
         CREATE TABLE login (account_id int, n int, PRIMARY KEY (account_id, n))";
+    let beside_account = |table| {
+        format!(
+            "{{table: account, where: {{id: accountId}}}}, {{table: {table}, where: {{id: accountId}}}}"
+        )
+    };
     let whole = "{table: customer, where: {tenant_id: tenantId, id: customerId}}";
     for fixture in SqlFixture::both(schema).await {
         for (rules, expected) in [
             (BY_ID.to_owned(), "partial key of customer"),
+            (beside_account("account_badge"), "partial key of account_badge"),
+            (beside_account("seat"), "partial key of seat"),
             ("{table: customer, where: {id: customerId}, only: {tenant_id: '1'}}".into(), ""),
             (format!("{whole}, {{table: orders, where: {{customer_id: customerId}}}}"), "partial key of orders"),
             (format!("{whole}, {{table: orders, where: {{tenant_id: tenantId, customer_id: customerId}}}}"), ""),
