@@ -143,8 +143,11 @@ async fn identifiers_of_two_people_change_no_target_until_staff_select_one() {
     assert!(redis.exists::<_, bool>("profile:2").await.unwrap());
 
     let shared = json!({"email": "family@mail.example", "customerId": "3"});
-    let id = shop.submit(PrivacyRequestKind::Deletion, shared).await;
-    shop.wait_until_done(id).await;
+    let id = shop
+        .submit_ambiguous(PrivacyRequestKind::Deletion, shared)
+        .await;
+    assert_eq!(shop.remaining().await, "234 6");
+    shop.select_account(id, 1).await;
     assert_eq!(shop.remaining().await, "24 6");
 }
 

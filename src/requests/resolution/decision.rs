@@ -14,7 +14,7 @@ use super::{FoundAccounts, MAX_ACCOUNTS, ResolutionSummary, account_key, share_v
 use crate::identifier_variants::{fold, normalize};
 use crate::model::{Identifiers, PrivacyRequestKind};
 use crate::workflow_file::{Resolution, System, Target};
-use domicile_api::rights_targets::NoAccountAction;
+use domicile_api::rights_targets::{NoAccountAction, TableErasure};
 
 /// After this time since submission, the address may have a new owner, so staff must confirm even a
 /// single match.
@@ -150,6 +150,10 @@ impl Lookup<'_> {
                     .cloned(),
             );
         }
+        if matches.len() > 1 && self.names_account() && self.erases_accounts_by_address() {
+            // The ID may be the mistyped one of another member of the household.
+            others.extend(agreeing.iter().cloned());
+        }
         if others.is_empty() && agreeing.is_empty() && !matches.is_empty() {
             // No account has the submitted ID, but data may remain under it.
             others.push(self.key(&self.submitted));
@@ -161,6 +165,29 @@ impl Lookup<'_> {
             return (agreeing, false, self.selection.clone());
         }
         (all, !is_harmless, None)
+    }
+
+    /// Returns whether the rules would select every account that has the submitted address.
+    fn erases_accounts_by_address(&self) -> bool {
+        let Resolution {
+            table,
+            columns,
+            yields,
+            ..
+        } = self.resolution;
+        let is_by_address = |rule: &TableErasure| {
+            Some(&rule.table) == table.as_ref()
+                && rule
+                    .columns
+                    .values()
+                    .any(|name| columns.values().any(|n| n == name))
+                && rule.columns.values().all(|name| !yields.contains_key(name))
+        };
+        let resolver = self
+            .targets
+            .iter()
+            .filter(|t| t.name == self.resolution.target);
+        !self.applies_to_all() && resolver.flat_map(Target::table_rules).any(is_by_address)
     }
 
     /// Returns whether an earlier candidate's ID has another address now, or the address another ID.
