@@ -92,6 +92,7 @@ const MIGRATIONS: &[Migration] = &[
     (58, "no_deferred_findings", include_str!("migrations/0058_no_deferred_findings.sql")),
     (59, "subject_order", include_str!("migrations/0059_subject_order.sql")),
     (60, "waived_identifiers", include_str!("migrations/0060_waived_identifiers.sql")),
+    (61, "lookup_addresses", include_str!("migrations/0061_lookup_addresses.sql")),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

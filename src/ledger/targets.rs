@@ -15,6 +15,7 @@ use super::step_results::sanitize_reason;
 use domicile_api::rights_workflow::AcceptedOmission;
 use domicile_requests::model::Finding;
 use domicile_requests::operations::TargetCapabilities;
+use domicile_requests::resolution::LookupScope;
 use domicile_requests::workflow_file::Target;
 
 /// The timeout allows for a change of the system, which updates the open requests.
@@ -154,9 +155,9 @@ impl Ledger {
         &self,
         revision: i64,
         targets: &[Target],
-        resolve_target: Option<&str>,
+        lookup: Option<&LookupScope>,
     ) -> Result<(), LedgerError> {
-        let capabilities = Json(TargetCapabilities::by_name(targets, resolve_target));
+        let capabilities = Json(TargetCapabilities::by_name(targets, lookup));
         let (names, regions) = target_params(targets);
         let rules_digests: Vec<String> = targets.iter().map(Target::rules_digest).collect();
         self.pool

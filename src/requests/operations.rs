@@ -6,6 +6,7 @@ use domicile_api::rights_desk::RequestKind;
 use domicile_api::rights_targets::OptOutPurpose;
 use serde::{Deserialize, Serialize};
 
+use crate::resolution::LookupScope;
 use crate::workflow_file::Target;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -63,12 +64,14 @@ pub struct TargetCapabilities {
     pub operations: Vec<Operation>,
     /// The opt-out purposes that the target carries out.
     pub purposes: BTreeSet<OptOutPurpose>,
+    /// See [`LookupScope::addresses`].
+    pub lookup_addresses: Option<Vec<Vec<String>>>,
 }
 
 impl TargetCapabilities {
-    /// `resolve_target` is the name in `spec.resolve.target`.
     #[must_use]
-    pub fn new(target: &Target, resolve_target: Option<&str>) -> Self {
+    pub fn new(target: &Target, lookup: Option<&LookupScope>) -> Self {
+        let lookup = lookup.filter(|lookup| lookup.target == target.name);
         let handles = |kind| target.system.handles(kind);
         let mut operations = Vec::from_iter(
             RequestKind::ALL
@@ -76,8 +79,7 @@ impl TargetCapabilities {
                 .filter(|kind| handles(*kind))
                 .map(Operation::of),
         );
-        operations
-            .extend((resolve_target == Some(target.name.as_str())).then_some(Operation::Resolve));
+        operations.extend(lookup.map(|_| Operation::Resolve));
         // Operators of different releases must publish equal lists.
         operations.sort();
         let purposes = match target.system.opt_out_rules() {
@@ -88,15 +90,16 @@ impl TargetCapabilities {
         Self {
             operations,
             purposes,
+            lookup_addresses: lookup.map(|lookup| lookup.addresses.clone()),
         }
     }
 
     #[must_use]
     pub fn by_name<'a>(
         targets: &'a [Target],
-        resolve_target: Option<&str>,
+        lookup: Option<&LookupScope>,
     ) -> BTreeMap<&'a str, Self> {
-        let entry = |target: &'a Target| (target.name.as_str(), Self::new(target, resolve_target));
+        let entry = |target: &'a Target| (target.name.as_str(), Self::new(target, lookup));
         targets.iter().map(entry).collect()
     }
 

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use domicile_api::rights_targets::Resolution;
 use uuid::Uuid;
 
+use self::derived::DerivedLookup;
 use self::details::AccountDetails;
 use crate::evidence::{Evidence, Fact, RetirementReason};
 use crate::identifier_variants::normalize;
@@ -175,16 +176,58 @@ impl Workflow {
         declared.or(self.derived_lookup.as_ref().map(|d| d.target.as_str()))
     }
 
+    #[must_use]
+    pub fn lookup_scope(&self) -> Option<LookupScope> {
+        LookupScope::of(self.resolve.as_ref(), self.derived_lookup.as_ref())
+    }
+
     /// Returns the target at which a new request is resolved, unless the request lacks the identifiers
     /// to search by. A submitted ID does not replace the lookup, because it may be mistyped.
     #[must_use]
     pub fn resolve_target_for(&self, identifiers: &Identifiers) -> Option<String> {
-        let is_given = |name: &String| identifiers.has(name);
-        let is_needed = match &self.resolve {
-            Some(resolution) => resolution.columns.values().all(is_given),
-            None => self.derived_lookup.as_ref()?.addresses.iter().any(is_given),
-        };
-        self.resolve_target().filter(|_| is_needed).map(Into::into)
+        let scope = self.lookup_scope()?;
+        let is_needed = scope.searched_names(identifiers).next().is_some();
+        is_needed.then_some(scope.target)
+    }
+}
+
+/// Where a workflow looks up accounts, and for which requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LookupScope {
+    pub target: String,
+    /// The identifier names of each address. A request with all names of one address gets a lookup.
+    pub addresses: Vec<Vec<String>>,
+}
+
+impl LookupScope {
+    #[must_use]
+    pub fn new(target: &str, addresses: Vec<Vec<String>>) -> Self {
+        Self {
+            target: target.to_owned(),
+            addresses,
+        }
+    }
+
+    #[must_use]
+    pub fn of(declared: Option<&Resolution>, derived: Option<&DerivedLookup>) -> Option<Self> {
+        if let Some(Resolution {
+            target, columns, ..
+        }) = declared
+        {
+            return Some(Self::new(target, vec![columns.values().cloned().collect()]));
+        }
+        let DerivedLookup { target, addresses } = derived?;
+        let addresses = addresses.iter().map(|name| vec![name.clone()]);
+        Some(Self::new(target, addresses.collect()))
+    }
+
+    /// Returns the names of those of a request's identifiers that its lookup searches by.
+    pub fn searched_names<'a>(
+        &'a self,
+        identifiers: &'a Identifiers,
+    ) -> impl Iterator<Item = &'a String> {
+        let is_given = move |names: &&Vec<String>| names.iter().all(|name| identifiers.has(name));
+        self.addresses.iter().filter(is_given).flatten()
     }
 }
 

@@ -347,9 +347,9 @@ impl Worker {
         active.stop_operations.cancel();
         active.stop_operations = active.stop.child_token();
         let workflow = Arc::new(active.workflow.clone());
-        let resolve_target = workflow.resolve_target();
+        let lookup = workflow.lookup_scope();
         for (target, _) in active.running.values() {
-            for operation in TargetCapabilities::new(target, resolve_target).operations {
+            for operation in TargetCapabilities::new(target, lookup.as_ref()).operations {
                 if matches!(operation, Operation::Erase | Operation::Export) {
                     continue;
                 }

@@ -117,9 +117,9 @@ async fn publish_workflow(ledger: &Ledger, workflow: &Workflow) -> Result<(), Le
     let revision = workflow.revision;
     // First, because steps are claimed and requests can close as soon as the ledger knows the targets.
     ledger.track_responses(revision, workflow.has_desk).await?;
-    let resolve_target = workflow.resolve_target();
+    let lookup = workflow.lookup_scope();
     ledger
-        .publish_targets_with(revision, &workflow.targets, resolve_target)
+        .publish_targets_with(revision, &workflow.targets, lookup.as_ref())
         .await?;
     ledger
         .publish_accepted_omissions(revision, &workflow.accepted_omissions)

@@ -190,3 +190,20 @@ async fn staff_select_among_accounts_that_rules_find_only_by_their_address() {
     shop.select_account(deletion, 2).await;
     assert_eq!(shop.remaining().await, "23 6");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn request_from_before_the_lookup_gets_one() {
+    let rules = shop_by(&[("id", "customerId"), ("email", "email")]);
+    let mut shop = Shop::start(json!([rules])).await;
+    // Only the submitter has the outdated workflow.
+    shop.workflow.derived_lookup = None;
+    let published = "SELECT count(lookup_addresses) FROM ledger.target";
+    shop.wait_for(published, "1").await;
+    let mistyped = json!({"email": "ana@mail.example", "customerId": "2"});
+    let id = shop
+        .submit_ambiguous(PrivacyRequestKind::Deletion, mistyped)
+        .await;
+    assert_eq!(shop.remaining().await, "1234 8");
+    shop.select_account(id, 2).await;
+    assert_eq!(shop.remaining().await, "234 6");
+}

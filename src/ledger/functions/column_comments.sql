@@ -112,6 +112,7 @@ COMMENT ON COLUMN ledger.target.queue IS 'The erasure queue for the current regi
 COMMENT ON COLUMN ledger.target.rules IS 'A digest of the rules, which say what data the target erases or exports.';
 COMMENT ON COLUMN ledger.target.since IS 'When the target was added to this table.';
 COMMENT ON COLUMN ledger.target.purposes IS 'The opt-out purposes that the target applies.';
+COMMENT ON COLUMN ledger.target.lookup_addresses IS 'At the target that looks up accounts, lists of identifier names. A request with all names of one list needs a lookup.';
 COMMENT ON COLUMN ledger.target.system_changed_at IS 'When workers last found a different system under this name. Null if never.';
 COMMENT ON COLUMN ledger.target_system.source IS 'Identifies the source of the credentials with which workers reach the system.';
 COMMENT ON COLUMN worker.step_result.status IS 'One of done, settle (verify again after the delay), retry (failed for reason) or release (unprocessed).';

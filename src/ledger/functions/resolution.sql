@@ -56,31 +56,48 @@ $$;
 
 -- Takes the ctids of the locked steps that a claim has picked, and returns those that it may lease. A step with a stale
 -- lookup is parked and the lookup repeated, because the address may have changed owners. A lookup is stale if it is
--- older than an hour, than the target's rules or, if a hold blocked the step, than the last release of a hold. Exempt
--- are settling steps, which have already erased, and opt-outs that cannot lock an account (no purpose `processing`).
+-- older than an hour, than the target's rules or, if a hold blocked the step, than the last release of a hold. A
+-- request that was submitted before the workflow had a lookup for its identifiers gets its first one. Exempt are
+-- settling steps, which have already erased, and opt-outs that cannot lock an account (no purpose `processing`).
 CREATE OR REPLACE FUNCTION ledger.repeat_stale_lookups(steps tid[], target_name text) RETURNS tid[]
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
     stale_before timestamptz := greatest(now() - interval '1 hour', (SELECT t.rules_changed_at FROM ledger.target t WHERE t.name = target_name));
+    resolver ledger.target := (SELECT t FROM ledger.target t WHERE 'resolve' = ANY (t.operations) LIMIT 1);
     stale record;
 BEGIN
     FOR stale IN
-        SELECT s.ctid, s.request FROM ledger.step s
+        SELECT s.ctid, s.request, true AS has_lookup FROM ledger.step s
         WHERE s.ctid = ANY (steps) AND NOT s.settling AND EXISTS (
             SELECT FROM ledger.step lookup WHERE lookup.request = s.request AND lookup.outcome = 'applied' AND lookup.finished_at < greatest(stale_before,
                 CASE s.last_failure WHEN 'legal-hold' THEN (SELECT max(h.released_at) FROM ledger.legal_hold h) END)
                 AND (SELECT q.operation FROM ledger.queue q WHERE q.id = lookup.queue) = 'resolve' OFFSET 0)
+        UNION ALL
+        SELECT s.ctid, s.request, false FROM ledger.step s
+        WHERE s.ctid = ANY (steps) AND NOT s.settling AND EXISTS (
+            SELECT FROM ledger.request r
+            WHERE r.id = ANY (ARRAY[s.request]) AND r.submitted_identifiers IS NULL
+                AND to_jsonb(r.names) @> ANY (ARRAY(SELECT jsonb_array_elements(resolver.lookup_addresses)))
+                AND NOT EXISTS (SELECT FROM ledger.step lookup WHERE lookup.request = r.id
+                                    AND (SELECT q.operation FROM ledger.queue q WHERE q.id = lookup.queue) = 'resolve' OFFSET 0) OFFSET 0)
     LOOP
         CONTINUE WHEN (SELECT 'processing' <> ALL (coalesce(r.purposes, '{}')) AND r.kind = 'opt-out' FROM ledger.request r WHERE r.id = stale.request);
         steps := array_remove(steps, stale.ctid);
         -- Others lock the request first, so waiting for it could deadlock. The next claim tries again.
         PERFORM FROM ledger.request r WHERE r.id = stale.request FOR UPDATE SKIP LOCKED;
-        IF FOUND AND ledger.repeat_lookup(stale.request) THEN
-            -- Park the other targets' steps too: the lookup is now unfinished, so their claims would not find it stale.
-            UPDATE ledger.step s SET state = 'parked', due_at = NULL, erasure = ledger.pending_evidence(s, ledger.timeline(), assume_lost_claim => true)
-            WHERE s.request = stale.request AND (s.ctid = stale.ctid OR s.state IN ('ready', 'waiting') AND NOT s.settling)
-                AND (SELECT q.operation FROM ledger.queue q WHERE q.id = s.queue) <> 'resolve';
+        CONTINUE WHEN NOT FOUND;
+        IF stale.has_lookup THEN
+            CONTINUE WHEN NOT ledger.repeat_lookup(stale.request);
+        ELSE
+            INSERT INTO ledger.step (request, queue, state, deadline, received_at)
+            SELECT r.id, ledger.ensure_operation_queue(resolver.queue, 'resolve'), 'ready', r.deadline, r.received_at
+            FROM ledger.request r WHERE r.id = stale.request ON CONFLICT DO NOTHING;
+            CONTINUE WHEN NOT FOUND;
         END IF;
+        -- Park the other targets' steps too: the lookup is now unfinished, so their claims would not find it stale.
+        UPDATE ledger.step s SET state = 'parked', due_at = NULL, erasure = ledger.pending_evidence(s, ledger.timeline(), assume_lost_claim => true)
+        WHERE s.request = stale.request AND (s.ctid = stale.ctid OR s.state IN ('ready', 'waiting') AND NOT s.settling)
+            AND (SELECT q.operation FROM ledger.queue q WHERE q.id = s.queue) <> 'resolve';
     END LOOP;
     RETURN steps;
 END

@@ -1,5 +1,6 @@
 -- Publishes the workflow's targets, and handles those that were removed, or whose name now stands for other rules or
--- another system. `capabilities` maps target names to objects with the arrays `operations` and `purposes`.
+-- another system. `capabilities` maps target names to objects with the arrays `operations`, `purposes` and
+-- `lookup_addresses`.
 
 -- Replaces ledger.target with the targets of a `revision` of the workflow, given as parallel arrays of names,
 -- comma-separated regions and rules digests. Ignored while a multi-cluster store's operators publish the targets.
@@ -103,9 +104,9 @@ CREATE OR REPLACE FUNCTION ledger.publish_operations(capabilities jsonb) RETURNS
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE resolver ledger.target;
 BEGIN
-    UPDATE ledger.target t SET operations = c.operations, purposes = c.purposes
-    FROM jsonb_each(capabilities) e CROSS JOIN LATERAL jsonb_to_record(e.value) AS c (operations text[], purposes text[])
-    WHERE t.name = e.key AND (t.operations, t.purposes) <> (c.operations, c.purposes);
+    UPDATE ledger.target t SET operations = c.operations, purposes = c.purposes, lookup_addresses = c.lookup_addresses
+    FROM jsonb_each(capabilities) e CROSS JOIN LATERAL jsonb_to_record(e.value) AS c (operations text[], purposes text[], lookup_addresses jsonb)
+    WHERE t.name = e.key AND (t.operations, t.purposes, t.lookup_addresses) IS DISTINCT FROM (c.operations, c.purposes, c.lookup_addresses);
     IF FOUND THEN
         PERFORM ledger.reopen_partial_opt_outs();
     END IF;

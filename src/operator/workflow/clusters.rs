@@ -25,6 +25,7 @@ use domicile_coordination::workflow::{
     self as records, MergedWorkflow, RevisionBounds, WorkflowDeclaration,
 };
 use domicile_requests::operations::TargetCapabilities;
+use domicile_requests::resolution::LookupScope;
 use domicile_requests::resolution::derived::DerivedLookup;
 use domicile_requests::workflow_file::Target;
 
@@ -122,9 +123,8 @@ pub async fn publish(
         .filter_map(|t| serde_json::from_value(t.definition.clone()).ok())
         .collect();
     let derived = DerivedLookup::for_targets(&definitions);
-    let declared = merged.resolution().map(|r| r.target.as_str());
-    let resolve_target = declared.or(derived.as_ref().map(|d| d.target.as_str()));
-    let capabilities = json!(TargetCapabilities::by_name(&definitions, resolve_target));
+    let lookup = LookupScope::of(merged.resolution(), derived.as_ref());
+    let capabilities = json!(TargetCapabilities::by_name(&definitions, lookup.as_ref()));
     let params: [&(dyn ToSql + Sync); 8] = [
         &merged.revision,
         &names,

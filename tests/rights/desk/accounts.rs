@@ -11,6 +11,7 @@ use domicile::requests::model::{
 };
 use domicile::requests::operations::Operation;
 use domicile::requests::resolution::FoundAccounts;
+use domicile::requests::resolution::LookupScope;
 use domicile::requests::resolution::details::AccountDetails;
 use domicile::requests::workflow_file::Target;
 use serde_json::{from_value, json};
@@ -84,7 +85,11 @@ pub async fn submit_with_shared_address(ledger: &LedgerFixture, kind: PrivacyReq
     // The fixture completes steps with the rules digest of its default target.
     ledger
         .worker
-        .publish_targets_with(2, &[target("shop", &["here"])], Some("shop"))
+        .publish_targets_with(
+            2,
+            &[target("shop", &["here"])],
+            Some(&LookupScope::new("shop", vec![])),
+        )
         .await
         .unwrap();
     submit_and_find(ledger, canary_submission(kind), &[1, 2]).await

@@ -6,6 +6,7 @@ use domicile::requests::model::PrivacyRequestKind::{Access, Deletion};
 use domicile::requests::model::{Identifiers, PrivacyRequestKind, RequestState, Submission};
 use domicile::requests::operations::{Operation, WaitingFor};
 use domicile::requests::resolution::FoundAccounts;
+use domicile::requests::resolution::LookupScope;
 use domicile::requests::view::StepState;
 use domicile::requests::workflow_file::Workflow;
 use serde_json::{Value, from_value, json};
@@ -162,7 +163,7 @@ async fn deletion_follows_an_export_that_the_account_lookup_connects() {
         let (fixture, targets) = (LedgerFixture::new().await, [target("a", &[REGION])]);
         fixture
             .worker
-            .publish_targets_with(1, &targets, Some("a"))
+            .publish_targets_with(1, &targets, Some(&LookupScope::new("a", vec![])))
             .await
             .unwrap();
         let resolve =

@@ -5,6 +5,7 @@ use domicile::ledger::{ActionOutcome, AttemptResult, ClaimedStep, FinishedStep};
 use domicile::requests::actions::RequestAction;
 use domicile::requests::model::{FinalOutcome, PrivacyRequestKind, RequestState, Submission};
 use domicile::requests::operations::{Operation, WaitingFor};
+use domicile::requests::resolution::LookupScope;
 use domicile::requests::view::StepState;
 use domicile::requests::workflow_file::{System, Target};
 use serde_json::{Value, json};
@@ -84,7 +85,9 @@ async fn assert_finished_lookup_follows_workflow(fixture: &LedgerFixture) {
     resolve_without_match(fixture, "a").await;
 
     // A retry uses the target that resolves identities now.
-    let published = worker.publish_targets_with(5, &targets, Some("b")).await;
+    let published = worker
+        .publish_targets_with(5, &targets, Some(&LookupScope::new("b", vec![])))
+        .await;
     published.unwrap();
     let retried = act(fixture, id, RequestAction::Retry).await;
     assert_eq!(retried, ActionOutcome::Applied);
@@ -92,7 +95,9 @@ async fn assert_finished_lookup_follows_workflow(fixture: &LedgerFixture) {
 
     // New rules of a skipped target may use the address.
     let changed = [opt_out_target(), target("b", &[REGION])];
-    let published = worker.publish_targets_with(6, &changed, Some("b")).await;
+    let published = worker
+        .publish_targets_with(6, &changed, Some(&LookupScope::new("b", vec![])))
+        .await;
     published.unwrap();
     let close = || act(fixture, id, RequestAction::Close { outcome: None });
     assert_eq!(close().await, ActionOutcome::TooLate);
@@ -116,7 +121,7 @@ async fn assert_erasure_evidence_survives(fixture: &LedgerFixture) {
     let targets = [target("a", &[REGION]), manual_target("b")];
     let published = fixture
         .worker
-        .publish_targets_with(7, &targets, Some("a"))
+        .publish_targets_with(7, &targets, Some(&LookupScope::new("a", vec![])))
         .await;
     published.unwrap();
     attest(id, "nothing-held").await;
@@ -231,7 +236,7 @@ async fn pending_steps_follow_resolving_target_and_target_type() {
         let fixture = LedgerFixture::new().await;
         let worker = &fixture.worker;
         worker
-            .publish_targets_with(1, &targets, Some("a"))
+            .publish_targets_with(1, &targets, Some(&LookupScope::new("a", vec![])))
             .await
             .unwrap();
         let mut submission = unique_deletion(true);
@@ -249,7 +254,7 @@ async fn pending_steps_follow_resolving_target_and_target_type() {
         assert!(claim_steps(worker, "a", 10).await.is_empty());
         assert_eq!(demanded_queues(&fixture).await, json!(["a/resolve"]));
         worker
-            .publish_targets_with(2, &targets, Some("b"))
+            .publish_targets_with(2, &targets, Some(&LookupScope::new("b", vec![])))
             .await
             .unwrap();
         assert_eq!(claim(&fixture, Operation::Resolve, "b").await.len(), 1);
@@ -306,7 +311,7 @@ async fn erasure_waits_for_another_lookup_after_an_hour() {
         let (fixture, targets) = (LedgerFixture::new().await, two_targets());
         let worker = &fixture.worker;
         worker
-            .publish_targets_with(1, &targets, Some("a"))
+            .publish_targets_with(1, &targets, Some(&LookupScope::new("a", vec![])))
             .await
             .unwrap();
         let mut submission = unique_deletion(false);
