@@ -1,5 +1,8 @@
 //! Finds the table of accounts from a SQL target's rules and keys. Derives the lookups for a workflow without
-//! `spec.resolve`, and reports rules that search by only a part of an account's key. Performs no I/O.
+//! `spec.resolve`, and reports rules that search by only a part of an account's key. Only
+//! [`ambiguity`] performs I/O.
+
+pub mod ambiguity;
 
 use std::collections::BTreeMap;
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
+use crate::accounts::ambiguity::AccountRules;
 use crate::accounts::check_partial_keys;
 use crate::connector::Connector;
 use crate::content_scan::find_sign_up_columns;
@@ -70,6 +71,7 @@ pub struct TargetChecker {
     /// The tables of a SQL target, as of the last check.
     pub tables: Vec<MappedTable>,
     pub dependencies: Arc<RuleDependencies>,
+    pub accounts: Arc<AccountRules>,
 }
 
 struct CachedSchema {
@@ -103,8 +105,10 @@ impl TargetChecker {
             let bound = context.bind(schema, &rules);
             let reach = Reach::new(schema, &bound);
             let dependencies = RuleDependencies::new(&reach);
+            let accounts = AccountRules::new(&reach);
             self.tables = check_schema(&reach, context, &rules, &mut findings);
             self.dependencies = Arc::new(dependencies);
+            self.accounts = Arc::new(accounts);
         }
         findings.sort_by_key(|finding| finding.severity);
         Ok(findings)

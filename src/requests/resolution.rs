@@ -27,6 +27,10 @@ use crate::workflow_file::Workflow;
 /// The number of accounts at which a lookup stops.
 pub const MAX_ACCOUNTS: usize = 50;
 
+/// Starts the name of the omission that permits a request to select several accounts in a table. Only a
+/// request can show it, so no coverage scan reports it.
+pub const SEVERAL_ACCOUNTS: &str = "several accounts in";
+
 /// The result of a request's resolution. It contains no personal data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResolutionSummary {

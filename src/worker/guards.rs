@@ -1,5 +1,5 @@
-//! Applies what the ledger and the workflow know to a batch of erasures: the legal holds, the schema
-//! that the last coverage scan saw, and the keys of erased rows.
+//! Applies what the ledger and the workflow know to a batch of erasures: the legal holds, the check
+//! for several accounts, the schema that the last coverage scan saw, and the keys of erased rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,6 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
+use domicile_connectors::accounts::ambiguity::AccountGuard;
 use domicile_connectors::guards::{ErasureGuards, is_target_change};
 use domicile_connectors::row_keys::take_keys;
 use domicile_connectors::{
@@ -150,6 +151,7 @@ impl HeldSubjects {
 pub struct GuardedConnector<'g> {
     connector: &'g dyn Connector,
     holds: Result<&'g HeldSubjects, TargetError>,
+    accounts: AccountGuard<'g>,
     guards: ErasureGuards<'g>,
     row_keys: Mutex<BTreeMap<Identifiers, Identifiers>>,
     target_changed: AtomicBool,
@@ -160,6 +162,7 @@ impl<'g> GuardedConnector<'g> {
     pub fn new(
         connector: &'g dyn Connector,
         holds: Result<&'g HeldSubjects, TargetError>,
+        accounts: AccountGuard<'g>,
         guards: ErasureGuards<'g>,
     ) -> Self {
         let guards = ErasureGuards {
@@ -169,6 +172,7 @@ impl<'g> GuardedConnector<'g> {
         Self {
             connector,
             holds,
+            accounts,
             guards,
             row_keys: Mutex::default(),
             target_changed: AtomicBool::new(false),
@@ -197,11 +201,12 @@ impl<'g> GuardedConnector<'g> {
                 "the data subject is under a legal hold",
             )
         };
-        let failures = Vec::from_iter(
-            subjects
-                .iter()
-                .map(|s| holds.covers(s.identifiers).then(held)),
-        );
+        let mut failures = Box::pin(self.accounts.check(self.connector, subjects)).await?;
+        for (subject, failure) in subjects.iter().zip(&mut failures) {
+            if holds.covers(subject.identifiers) {
+                *failure = Some(held());
+            }
+        }
         let allowed = subjects
             .iter()
             .zip(&failures)

@@ -505,6 +505,7 @@ impl Worker {
         };
         let exports = ExportExecutor {
             context: self.new_context(active, Operation::Export, &target, keys, &stop),
+            workflow: checker.workflow.clone(),
             chunk_write_permits: active.chunk_write_permits.clone(),
             connector: self.new_connector(&active.workflow.name, &target),
             signals: checker.signals.clone(),

@@ -24,6 +24,7 @@ use super::clock::BootInstant;
 use super::maintenance;
 use super::metrics::Metrics;
 use super::step_outcome::failure_scope;
+use domicile_connectors::accounts::ambiguity::AccountRules;
 use domicile_connectors::guards::TargetVersion;
 use domicile_connectors::late_rules::RuleDependencies;
 use domicile_connectors::target_check::{TargetChecker, TargetContext, is_transient};
@@ -81,6 +82,8 @@ pub struct CheckerSignals {
     pub scanned: watch::Sender<TargetVersion>,
     /// From the checker, before `scanned`.
     pub dependencies: watch::Sender<Arc<RuleDependencies>>,
+    /// From the checker, before `scanned`.
+    pub accounts: watch::Sender<Arc<AccountRules>>,
 }
 
 impl CheckerSignals {
@@ -175,6 +178,7 @@ impl RuleChecker {
             self.signals
                 .dependencies
                 .send_replace(checker.dependencies.clone());
+            self.signals.accounts.send_replace(checker.accounts.clone());
             let is_identified =
                 (is_scanned || version.is_some()) && self.report_system(version.as_ref()).await;
             if !is_scanned && !has_data_map {

@@ -207,3 +207,24 @@ async fn request_from_before_the_lookup_gets_one() {
     shop.select_account(id, 2).await;
     assert_eq!(shop.remaining().await, "234 6");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn id_that_two_accounts_have_neither_erases_nor_exports() {
+    let mut target = shop_target();
+    target["system"]["erase"] = json!([
+        {"table": "customers", "where": {"name": "customerId"}},
+        {"table": "orders", "follow": {"customer_id": "customers"}},
+        {"table": "mails", "where": {"body": "customerId"}},
+    ]);
+    let shop = Shop::start(json!([target])).await;
+    let sql = "UPDATE customers SET name = CASE WHEN id < '3' THEN 'twice' ELSE id END";
+    shop.shop.batch_execute(sql).await.unwrap();
+    let twice = json!({"customerId": "twice"});
+    let failed = "SELECT count(*) FROM ledger.step WHERE last_failure = 'identifier' AND detail LIKE '%several accounts%'";
+    shop.submit(PrivacyRequestKind::Deletion, twice.clone())
+        .await;
+    shop.wait_for(failed, "1").await;
+    shop.submit(PrivacyRequestKind::Access, twice).await;
+    shop.wait_for(failed, "2").await;
+    assert_eq!(shop.remaining().await, "1234 8");
+}

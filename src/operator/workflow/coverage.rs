@@ -13,6 +13,7 @@ use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::rights_workflow::AcceptedOmission;
 use domicile_requests::content_scan::ScanStatus;
 use domicile_requests::model::{Finding, Severity};
+use domicile_requests::resolution::SEVERAL_ACCOUNTS;
 use domicile_requests::workflow_file::Workflow;
 
 /// The maximum number of findings in a condition message. `kubectl domicile requests` shows all.
@@ -69,7 +70,7 @@ fn unmatched_acceptances(observed: &ObservedState) -> Vec<String> {
         entries.any(|(target, f)| a.target == target && f.matches_acceptance(&a.omission))
     };
     let entries = observed.workflow.spec.accepted_omissions.iter();
-    let entries = entries.filter(|a| !has_finding(a));
+    let entries = entries.filter(|a| !has_finding(a) && !a.omission.starts_with(SEVERAL_ACCOUNTS));
     entries
         .map(|a| format!("{} in target {}", a.omission, a.target))
         .collect()

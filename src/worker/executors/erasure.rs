@@ -32,6 +32,7 @@ use crate::slow_erasures::{
 use crate::step_loop::{self, Executor, LoopContext, LoopState};
 use crate::step_outcome::{ErasureResult, StepContext, decide_outcome, estimate_database_time};
 use crate::throttle::ExecutedBatch;
+use domicile_connectors::accounts::ambiguity::AccountGuard;
 use domicile_connectors::guards::ErasureGuards;
 use domicile_connectors::row_keys::is_key_name;
 use domicile_connectors::{Connector, ConnectorLimits, FailureReason, TargetError};
@@ -407,9 +408,16 @@ impl ErasureExecutor {
             resolution: workflow.resolve.as_ref().filter(|r| r.target == *name),
             ..ErasureGuards::default()
         };
+        let account_rules = self.signals.accounts.borrow().clone();
+        let accounts = AccountGuard {
+            rules: &account_rules,
+            workflow: &workflow,
+            target: name,
+        };
         let connector = GuardedConnector::new(
             &*self.connector,
             refreshed.map(|()| &self.target_state.holds),
+            accounts,
             guards,
         );
         let (was_healthy, metrics) = (state.breaker.is_known_healthy(), self.context.metrics());

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tracing::{debug, info, warn};
 
 use crate::backoff::LEDGER_RETRY_DELAY;
@@ -18,10 +18,12 @@ use crate::results::{StepReport, build_step_report, claimed_at};
 use crate::rule_check::{CheckerSignals, RulesChecked, wait_for_first_check};
 use crate::step_loop::{self, Executor, LoopContext, LoopState};
 use crate::step_outcome::{StepOutcome, estimate_database_time};
+use domicile_connectors::accounts::ambiguity::AccountGuard;
 use domicile_connectors::guards::TargetVersion;
 use domicile_connectors::{Connector, FailureReason, Subject, TargetError};
 use domicile_ledger::{ClaimedBatch, ClaimedStep, LedgerError};
 use domicile_requests::model::{FinalOutcome, PrivacyRequestKind};
+use domicile_requests::workflow_file::Workflow;
 
 /// Poll interval without notifications. None is sent when another worker dies.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -30,6 +32,7 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 pub struct ExportExecutor {
     pub context: Arc<LoopContext>,
+    pub workflow: watch::Receiver<Workflow>,
     /// Limits concurrent chunk writes to the ledger across all export loops.
     pub chunk_write_permits: Arc<Semaphore>,
     pub connector: Box<dyn Connector>,
@@ -152,6 +155,18 @@ impl ExportExecutor {
         step_loop::run(self.context.clone(), self).await;
     }
 
+    async fn check_one_account(&self, subject: Subject<'_>) -> Result<(), TargetError> {
+        let rules = self.signals.accounts.borrow().clone();
+        let workflow = self.workflow.borrow().clone();
+        let guard = AccountGuard {
+            rules: &rules,
+            workflow: &workflow,
+            target: &self.context.target.name,
+        };
+        let errors = Box::pin(guard.check(&*self.connector, &[subject])).await?;
+        errors.into_iter().flatten().next().map_or(Ok(()), Err)
+    }
+
     /// Streams the data subject's data into the ledger, and marks the step as completed there.
     async fn export(
         &self,
@@ -174,6 +189,7 @@ impl ExportExecutor {
         let subject = Subject {
             identifiers: &identifiers,
         };
+        self.check_one_account(subject).await?;
         let exported =
             tokio::time::timeout(EXPORT_TIMEOUT, self.connector.export(subject, &mut writer)).await;
         let exported = exported.unwrap_or_else(|_| {

@@ -2,10 +2,13 @@
 //! a key, and the account lookups that rules and keys show.
 
 use domicile::connectors::FailureReason;
+use domicile::erasure::accounts::ambiguity::AccountGuard;
 use domicile::erasure::accounts::derive_lookups;
 use domicile::erasure::guards::ErasureGuards;
+use domicile::erasure::target_check::{TargetChecker, TargetContext};
 use domicile::requests::resolution::derived::{AccountKey, DerivedLookup};
-use serde_json::{Value, json};
+use domicile::requests::workflow_file::Workflow;
+use serde_json::{Value, from_value, json};
 
 use super::sql_fixture::SqlFixture;
 use super::suite::{as_subjects, erase_ok, export_ok, identifiers};
@@ -188,12 +191,117 @@ async fn lookups_are_derived_for_the_table_of_accounts_only() {
         }
 
         // These are the identifiers of a request after staff have selected customer 4.
-        let selected = [serde_json::from_value(json!({"email": [], &key: "4"})).unwrap()];
+        let selected = [from_value(json!({"email": [], &key: "4"})).unwrap()];
         let (target, _) = fixture.target(&format!("erase: [{}]", by_email("customer")));
         let connector = fixture.connector(&target);
         assert_eq!(export_ok(&*connector, &selected[0]).await.1.len(), 1);
         erase_ok(&*connector, &selected).await;
         let remaining = "SELECT CONCAT(sum(id), '') FROM customer";
         assert_eq!(fixture.query_value(remaining).await, "3");
+    }
+}
+
+/// Returns `x` for each of `requests` that selects several accounts, and `-` for any other. `settings` are
+/// those of the workflow.
+async fn mark_ambiguous(
+    fixture: &SqlFixture,
+    rules: &str,
+    settings: Value,
+    requests: Value,
+) -> String {
+    let (target, _) = fixture.target(&format!("erase: [{rules}]"));
+    let connector = fixture.connector(&target);
+    let context = TargetContext {
+        target: &target,
+        resolution: None,
+        all_targets: &[],
+    };
+    let mut checker = TargetChecker::default();
+    checker.check(&*connector, context, None).await.unwrap();
+    let mut workflow = json!({
+        "revision": 1, "name": "w", "namespace": "n", "regimes": ["eu-gdpr"], "identifiers": ["customerId", "email"],
+        "promptnessSeconds": 10, "closedRequestsMonths": 24, "nobodyFound": {"requests": "Close", "lists": "Close"},
+        "ledger": {"hosts": ["localhost"], "port": 1, "name": "ledger"}, "targets": [],
+    });
+    json_patch::merge(&mut workflow, &settings);
+    let workflow: Workflow = from_value(workflow).unwrap();
+    let guard = AccountGuard {
+        rules: &checker.accounts,
+        workflow: &workflow,
+        target: "shop",
+    };
+    let requests: Vec<_> = from_value(requests).unwrap();
+    let errors = guard.check(&*connector, &as_subjects(&requests)).await;
+    let marks = errors.unwrap().into_iter().map(|error| match error {
+        Some(error) => {
+            assert_eq!(error.reason, FailureReason::Identifier);
+            assert!(error.detail.contains("select several accounts"), "{error}");
+            'x'
+        }
+        None => '-',
+    });
+    marks.collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn identifiers_of_several_accounts_are_refused_where_no_lookup_checks_them() {
+    let schema = "CREATE TABLE customer (id int PRIMARY KEY, email varchar(40), card int); \
+        INSERT INTO customer VALUES (1, 'ana@mail.example', 10), (2, 'ben@mail.example', 10), \
+          (3, 'family@mail.example', 30), (4, 'family@mail.example', 40)";
+    let rules = &format!("{BY_ID}, {{table: customer, where: {{email: email}}}}");
+    let requests = json!([
+        {"email": "Ana@mail.example", "customerId": "1"},
+        {"email": "ana@mail.example", "customerId": "2"},
+        {"email": "family@mail.example", "customerId": "3"},
+        {"email": "family@mail.example", "customerId": ["3", "4"]},
+        {"email": "nobody@mail.example", "customerId": "9"},
+    ]);
+    let lookup_at = |target| json!({"derivedLookup": {"target": target, "addresses": ["email"]}});
+    let accepted = json!({"target": "shop", "omission": "several accounts in customer", "reason": "NoPersonalData"});
+    for fixture in SqlFixture::both(schema).await {
+        for (settings, expected) in [
+            (lookup_at("another"), "-xx--"),
+            (lookup_at("shop"), "-----"),
+            (json!({"acceptedOmissions": [accepted]}), "-----"),
+        ] {
+            let marks = mark_ambiguous(&fixture, rules, settings, requests.clone());
+            assert_eq!(marks.await, expected);
+        }
+        let by_card = "{table: customer, where: {card: cardId}}";
+        let cards = json!([{"cardId": "10"}, {"cardId": "30"}]);
+        assert_eq!(
+            mark_ambiguous(&fixture, by_card, json!({}), cards).await,
+            "x-"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_an_address_may_select_accounts_of_several_tenants() {
+    let fixture = SqlFixture::postgresql(
+        "CREATE SCHEMA tenant_a; CREATE SCHEMA tenant_b; \
+         CREATE TABLE tenant_a.customer (id int PRIMARY KEY, email text); \
+         CREATE TABLE tenant_b.customer (id int PRIMARY KEY, email text); \
+         INSERT INTO tenant_a.customer VALUES (1, 'ana@mail.example'), (3, 'family@mail.example'), (4, 'family@mail.example'); \
+         INSERT INTO tenant_b.customer VALUES (1, 'ben@mail.example'), (2, 'ana@mail.example'); \
+         GRANT USAGE ON SCHEMA tenant_a, tenant_b TO PUBLIC; \
+         GRANT SELECT, DELETE ON ALL TABLES IN SCHEMA tenant_a, tenant_b TO PUBLIC",
+    )
+    .await;
+    for (condition, requests) in [
+        (
+            "id: customerId",
+            json!([{"customerId": "1"}, {"customerId": "2"}]),
+        ),
+        (
+            "email: email",
+            json!([{"email": "family@mail.example"}, {"email": "ana@mail.example"}]),
+        ),
+    ] {
+        let rule = format!("{{table: tenant_*.customer, where: {{{condition}}}}}");
+        assert_eq!(
+            mark_ambiguous(&fixture, &rule, json!({}), requests).await,
+            "x-"
+        );
     }
 }
