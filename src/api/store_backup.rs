@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -234,6 +234,11 @@ pub struct BackupStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "date_time_schema")]
     pub latest: Option<MicroTime>,
+
+    /// Time before which nothing that the store has uploaded can still be read, because the keys have been destroyed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "date_time_schema")]
+    pub readable_since: Option<Time>,
 
     /// PostgreSQL major version that a restore to `latest` needs. Unset while the store's current version has no base backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -67,6 +67,7 @@ fn with_reports(instance: InstanceStatus, reports: InstanceStatus) -> InstanceSt
         trusts: reports.trusts,
         signed_by: reports.signed_by,
         rights_troubles: reports.rights_troubles,
+        cleaned_before: reports.cleaned_before,
         drills: reports.drills,
         failed_backup: reports.failed_backup,
         ..instance

@@ -18,6 +18,7 @@
 //! - It pauses before it cleans the same table again (`cooldown`).
 //! - It makes PostgreSQL remove the old WAL segments, which is called a WAL rotation
 //!   (`wal_rotation`). The standbys follow with restartpoints (`standby`).
+//! - It confirms in the store's status up to which time that has worked (`confirmation`).
 //!
 //! Each workflow's ledger is vacuumed as well (`ledger_vacuum`).
 //!
@@ -27,6 +28,7 @@
 //! is idle in a store without workflows, and while nothing is written.
 
 mod cleanup;
+mod confirmation;
 mod cooldown;
 mod headroom;
 mod ledger_vacuum;
@@ -43,11 +45,13 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use super::postgres::session::{LocalConnection, PostgresSocket};
 use super::workflows::DesiredAccess;
+use confirmation::CleanupConfirmation;
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{MaintenanceWindow, RightsAccess, RightsTrouble};
 use tracker::{CleanupJob, CleanupProgress, CleanupStage, CleanupTracker};
@@ -60,6 +64,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_MESSAGE_CHARS: usize = 512;
 /// Number of poll intervals after an erasure until remaining residue is reported to its workflow.
 const REPORT_AFTER_POLLS: u32 = 240;
+/// The tables, the planner statistics and the WAL can each be blocked that long without a report.
+const CONFIRM_AFTER_POLLS: u32 = 3 * REPORT_AFTER_POLLS;
 /// Minimum number of poll intervals between two WAL rotations, each of which writes filler messages
 /// to the WAL.
 const ROTATION_COOLDOWN_POLLS: u32 = 5;
@@ -127,6 +133,7 @@ pub struct ResidueCleaner {
     rotation_blocker: Option<(String, Instant)>,
     last_logged_error: String,
     problems: Vec<RightsTrouble>,
+    confirmation: CleanupConfirmation,
     window: Option<MaintenanceWindow>,
     /// A copy from the tracker, which a running poll owns.
     rewrite_days: Option<u32>,
@@ -151,6 +158,12 @@ impl ResidueCleaner {
         &self.problems
     }
 
+    /// Returns the time before which all erased data has left the files, if that is confirmed.
+    #[must_use]
+    pub fn cleaned_before(&self) -> Option<Time> {
+        self.confirmation.cleaned_before.map(Time)
+    }
+
     /// Collects finished tasks and starts those that are due. `lsn` is the current end of the WAL.
     pub fn tick(
         &mut self,
@@ -162,6 +175,11 @@ impl ResidueCleaner {
         now: Instant,
     ) {
         self.collect_finished(desired, socket, poll_interval, now);
+        self.confirmation.observe(
+            self.problems.is_empty() && self.last_logged_error.is_empty(),
+            poll_interval * CONFIRM_AFTER_POLLS,
+            jiff::Timestamp::now(),
+        );
         // The first poll waits a full interval, because other work needs the disk right after a
         // failover.
         let last_poll = *self.last_poll.get_or_insert(now);

@@ -165,6 +165,37 @@ async fn requests_reports_and_prunes_backups() {
 }
 
 #[tokio::test]
+async fn disabled_backups_stay_readable_until_their_keys_are_deleted() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        let controller = fixture.backup_controller();
+        let keys_path = format!("{SECRETS_PATH}/s-backup-keys");
+        let old_day = "2020-01-01T00:00:00Z";
+        fixture
+            .reconcile_location(&LocationController::new(fixture.ctx.clone()))
+            .await;
+        fixture.reconcile_store(&controller).await;
+        fixture.server.update(&keys_path, |secret| {
+            let keys = secret["data"].as_object_mut().unwrap();
+            let key = keys.values().next().unwrap().clone();
+            keys.insert("2020-01-01".to_owned(), key);
+        });
+        let status = fixture.reconcile_store(&controller).await;
+        assert_eq!(status["readableSince"], old_day, "{status}");
+
+        let disable = |store: &mut Value| store["spec"]["backup"] = Value::Null;
+        fixture.server.update(STORE_PATH, disable);
+        let status = fixture.reconcile_store(&controller).await;
+        assert_eq!(status["readableSince"], old_day, "{status}");
+
+        fixture.server.remove(&keys_path);
+        let status = fixture.reconcile_store(&controller).await;
+        assert!(status["readableSince"].as_str() > Some(old_day), "{status}");
+    }))
+    .await;
+}
+
+#[tokio::test]
 async fn reports_lost_backup_keys_until_secret_is_restored() {
     Box::pin(crate::with_timeout(async {
         let fixture = OperatorFixture::new().await;

@@ -1,8 +1,11 @@
 //! The status of a store's instances, in this cluster and in others.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::schema::date_time_schema;
 
 /// Status of one PostgreSQL instance. The operator sets its placement, and the instance reports its own state.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -177,6 +180,12 @@ pub struct InstanceStatus {
     #[schemars(length(max = 64))]
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub rights_troubles: Vec<RightsTrouble>,
+
+    /// Time before which all erased data has been cleaned from the instances' files. Reported by the primary, once its cleanup has run
+    /// for six to seven hours without a problem.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "date_time_schema")]
+    pub cleaned_before: Option<Time>,
 
     /// Temporary databases of failover drills that currently exist, each with a role of the same name. Reported by the primary. The list
     /// may be incomplete while the primary is not ready.

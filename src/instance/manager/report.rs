@@ -439,6 +439,7 @@ impl Manager {
                 self.maintenance.residue.problems(),
             ]
             .concat(),
+            cleaned_before: self.maintenance.residue.cleaned_before(),
             drills: self.drill_databases(state.role),
             declared: self.maintenance.declared.fingerprint(),
             declared_troubles: self.maintenance.declared.errors(),

@@ -12,7 +12,7 @@
 //!    instances ([`secret`]).
 //! 5. Request a base backup ([`scheduling`]) and start a restore test ([`restore_test`],
 //!    [`restore_test_volume`]) if they are due. The API calls a restore test `drill`.
-//! 6. Write the status ([`health`], `cluster_health`, [`backup_status`]).
+//! 6. Write the status ([`health`], `cluster_health`, `readability`, [`backup_status`]).
 //! 7. Delete expired backups and destroy their keys (`pruning`).
 //!
 //! [`restore`] bootstraps a store from a backup. It waits until the workflows also erase from the
@@ -34,6 +34,7 @@ pub mod key_escrow;
 pub mod keys;
 mod plan;
 mod pruning;
+mod readability;
 mod residency;
 pub mod restore;
 pub mod restore_test;
@@ -441,6 +442,7 @@ async fn reconcile_agreed_backups(
         restore_test::cancel(owned).await?;
         controller.evict_keys(owned.namespace(), owned.name());
         status_update.set_disabled(store.spec.backup.is_some());
+        readability::update_while_suspended(owned, store, status_update, now).await?;
         return backup_status::write(ctx, store, status_update).await;
     };
     let rejection = match Box::pin(shared.resolve_target(ctx, store, spec, own)).await? {
@@ -467,6 +469,7 @@ async fn reconcile_agreed_backups(
     Box::pin(agreement::resign(ctx, store)).await;
     restore_test::collect_result(owned, store, None, status).await?;
     status_update.set_problem(Some(rejection.problem));
+    readability::update_while_suspended(owned, store, status_update, now).await?;
     backup_status::write(ctx, store, status_update).await
 }
 

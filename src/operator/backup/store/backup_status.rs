@@ -66,7 +66,9 @@ impl BackupStatusFields {
         }));
         let backup = self.backup.get_or_insert_default();
         backup.wanted = None;
-        if backup.backups.is_empty() && backup.archive.is_none() && !is_enabled_locally {
+        // Archived WAL is a copy even without a base backup.
+        let has_copies = !backup.backups.is_empty() || backup.readable_since.is_some();
+        if !has_copies && backup.archive.is_none() && !is_enabled_locally {
             self.backup = None;
         }
     }

@@ -17,6 +17,7 @@ use super::inventory::InventoryParams;
 use super::key_escrow::{self, WorkflowKeys};
 use super::keys::BackupKeys;
 use super::plan::{self, ObservedBackups, Proposal, RefreshResult};
+use super::readability::RetainedKeys;
 use super::target::BackupTarget;
 use super::{BUCKET_TIMEOUT, BackupController, pruning, restore, restore_test, scheduling, secret};
 use crate::common::bucket_credentials::bucket_files;
@@ -85,6 +86,15 @@ impl EnabledBackups<'_> {
         if let Some(inventory) = inventory {
             backup_status::fill_from_inventory(&mut status, inventory);
             backup_status::exclude_import(&mut status, store);
+            let available = keys.available();
+            let escrow = &observed.catalog.key_escrow;
+            let retained = RetainedKeys {
+                oldest_day: available.days.first().map(String::as_str),
+                oldest_escrowed_day: escrow.oldest_day(),
+                escrow_residue_days: escrow.residue_days(self.spec, &target.observed),
+                oldest_backup: inventory.oldest_backup,
+            };
+            status.readable_since = retained.readable_since();
         }
         let proposal = observed.propose(&status);
         let (leads, agreed) = Box::pin(self.commit(&observed, &proposal, &workflows)).await?;

@@ -168,6 +168,15 @@ impl KeyEscrow {
         self.object_names = Some(names);
     }
 
+    /// Returns the day of the oldest backup key in the bucket.
+    #[must_use]
+    pub fn oldest_day(&self) -> Option<&str> {
+        let names = self.object_names.iter().flatten();
+        names
+            .filter_map(|name| layout::day_from_key_path(name))
+            .min()
+    }
+
     /// Returns for how many days an expired key can still be recovered from the bucket.
     ///
     /// The whole lock period counts, because a restarted operator uploads every key again, which
