@@ -129,6 +129,7 @@ pub struct Metrics {
     findings: PerTargetGauge,
     erased_subject_rows: PerTargetGauge,
     incomplete_scans: PerTargetGauge,
+    overdue_residue: PerTargetGauge,
     /// Requests that cannot finish because a target has data that its erasure rules do not cover.
     held_requests: Gauge,
     overdue: Gauge,
@@ -171,6 +172,7 @@ impl Default for Metrics {
             findings: PerTargetGauge::default(),
             erased_subject_rows: PerTargetGauge::default(),
             incomplete_scans: PerTargetGauge::default(),
+            overdue_residue: PerTargetGauge::default(),
             held_requests: Gauge::default(),
             overdue: Gauge::default(),
             deadline_slack: Gauge::default(),
@@ -239,6 +241,11 @@ impl Default for Metrics {
             "scan_incomplete",
             "Whether the content scan has failed, waits for a worker, or was partial, by target",
             metrics.incomplete_scans.family.clone(),
+        );
+        registry.register(
+            "residue_overdue",
+            "Whether residual copies of erased data are past their date, by target",
+            metrics.overdue_residue.family.clone(),
         );
         registry.register(
             "held_requests",
@@ -414,6 +421,8 @@ impl Metrics {
         let findings = counts.findings.iter();
         self.findings
             .set_all(findings.map(|f| (&f.target, needs_action(f))));
+        self.overdue_residue
+            .set_all(counts.overdue_residue.iter().map(|target| (target, 1)));
         self.held_requests.set(to_gauge_value(counts.held));
         self.overdue.set(to_gauge_value(
             counts.requests.iter().map(|r| r.overdue).sum(),

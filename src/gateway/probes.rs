@@ -109,6 +109,7 @@ mod tests {
         assert_eq!(fetch("/counts").await.0, 503);
         counts_tx.send_replace(Some(Arc::new(RequestCounts {
             scans: Vec::new(),
+            overdue_residue: Vec::new(),
             at: jiff::Timestamp::UNIX_EPOCH,
             open: 3,
             nearest_deadline: None,

@@ -158,6 +158,9 @@ pub struct LedgerCounts {
     pub checked: BTreeMap<String, String>,
     #[serde(default)]
     pub scans: Vec<ScanStatus>,
+    /// The targets whose residual copies are past their date, each with the cause and the remedy.
+    #[serde(default)]
+    pub overdue_residue: BTreeMap<String, String>,
     /// The number of requests that are done at every target, but held in review because of an
     /// unaccepted omission.
     #[serde(default)]

@@ -246,6 +246,9 @@ pub struct TaskList {
     /// The targets in which a content scan has found erased data subjects.
     #[serde(default)]
     pub scan_findings: Vec<String>,
+    /// The targets whose residual copies are past their date, each with the cause and the remedy.
+    #[serde(default)]
+    pub overdue_residue: BTreeMap<String, String>,
     /// The oldest released holds whose retained data awaits a decision.
     #[serde(default)]
     pub undecided_holds: Vec<Uuid>,

@@ -36,6 +36,7 @@ const FUNCTION_FILES: &[&str] = &[
     include_str!("functions/repetitions.sql"),
     include_str!("functions/reports.sql"),
     include_str!("functions/request_kinds.sql"),
+    include_str!("functions/residue.sql"),
     include_str!("functions/resolution.sql"),
     include_str!("functions/responses.sql"),
     include_str!("functions/scaling.sql"),

@@ -93,6 +93,7 @@ const MIGRATIONS: &[Migration] = &[
     (59, "subject_order", include_str!("migrations/0059_subject_order.sql")),
     (60, "waived_identifiers", include_str!("migrations/0060_waived_identifiers.sql")),
     (61, "lookup_addresses", include_str!("migrations/0061_lookup_addresses.sql")),
+    (62, "residue_checks", include_str!("migrations/0062_residue_checks.sql")),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

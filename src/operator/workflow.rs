@@ -28,6 +28,7 @@
 //! - `locality`: the Kubernetes cluster of each pool and target, if the ledger spans several
 //! - `clusters` and `agreement`: the state that those clusters share, and their differences
 //! - `ledger_summary`: the result of reading a ledger
+//! - `residue`: the copies of erased data that the targets' stores can still have
 //! - `assess`: derives the workflow's status
 //! - `coverage`: reports whether the erasure rules cover all personal data
 //! - `targets`: reports issues with the systems to erase from
@@ -64,6 +65,7 @@ pub mod plan;
 mod portal;
 pub mod referenced_secrets;
 pub mod report;
+mod residue;
 pub mod rule_checks;
 pub mod rules_file;
 pub mod scaling;

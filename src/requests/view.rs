@@ -223,6 +223,10 @@ pub struct StepView {
     pub omissions: Vec<Omission>,
     #[serde(default)]
     pub finished_at: Option<Timestamp>,
+    /// Whether the date of a `Bounded` outcome in a store has passed, and no check has confirmed
+    /// that the residual copies are gone.
+    #[serde(default)]
+    pub residue_overdue: bool,
 }
 
 impl StepView {

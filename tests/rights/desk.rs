@@ -18,6 +18,7 @@ mod opt_outs;
 mod outcomes;
 mod overview;
 mod refusals;
+mod residue;
 mod responses;
 mod search;
 mod submission;

@@ -170,6 +170,8 @@ struct TasksPage {
     manual_tasks: Vec<(String, String)>,
     due_holds: u32,
     scan_findings: Vec<String>,
+    /// The targets whose residual copies are past their date, each with the cause.
+    overdue_residue: Vec<(String, String)>,
     /// IDs and short references.
     undecided_holds: Vec<(uuid::Uuid, String)>,
     rows: Vec<TaskRow>,
@@ -235,6 +237,7 @@ pub(super) async fn page(
             .map(|t| BlockerRow::new(t, &desk, now))
             .collect(),
         scan_findings: list.scan_findings.clone(),
+        overdue_residue: Vec::from_iter(list.overdue_residue.clone()),
         due_holds: if user.permissions.hold {
             list.due_holds
         } else {

@@ -51,6 +51,9 @@ pub struct RequestCounts {
     /// For metrics. `/v1/scans` serves them.
     #[serde(skip)]
     pub scans: Vec<ScanStatus>,
+    /// For metrics: the targets whose residual copies are past their date.
+    #[serde(skip)]
+    pub overdue_residue: Vec<String>,
 }
 
 impl RequestCounts {
@@ -243,6 +246,7 @@ impl From<LedgerCounts> for RequestCounts {
             targets: counts.steps.into_iter().map(TargetCounts::from).collect(),
             held: counts.held,
             scans: counts.scans,
+            overdue_residue: counts.overdue_residue.into_keys().collect(),
             findings: counts
                 .findings
                 .into_iter()

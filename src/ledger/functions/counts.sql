@@ -73,6 +73,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET m
             FROM (SELECT r.kind, r.state, count(*) AS n, count(*) FILTER (WHERE r.deadline < now() AND r.id NOT IN (SELECT id FROM released)) AS overdue
                   FROM ledger.request r WHERE r.kind <> 'deletion' GROUP BY 1, 2) o), '[]'),
         'ended', ledger.count_recently_closed(),
+        'overdue_residue', ledger.list_overdue_residue(),
         'steps', coalesce((SELECT jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
             'target', q.target, 'regions', to_jsonb(q.regions), 'exports', CASE q.operation WHEN 'export' THEN true END,
             'operation', CASE WHEN q.operation NOT IN ('erase', 'export') THEN q.operation END, 'manual', nullif(q.manual, false),

@@ -16,6 +16,7 @@
 --   counts           the number of tasks of every kind; `manual_tasks` has that of each manual target
 --   due_holds        the number of legal holds that are due for review
 --   scan_findings    the targets in which a content scan has found erased data subjects
+--   overdue_residue  the targets whose residual copies are past their date, each with the cause
 --   undecided_holds  the released holds whose retained data awaits a decision
 --   troubles         the blockers that only an administrator can fix
 CREATE OR REPLACE FUNCTION desk.task_page(task_kinds text[], after_time timestamptz, after_id uuid, max_rows integer, max_count integer) RETURNS jsonb
@@ -46,6 +47,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         'due_holds', ledger.count_due_holds(),
         'scan_findings', ARRAY(SELECT DISTINCT f.target FROM ledger.scan_finding f JOIN ledger.target t ON t.name = f.target
                                WHERE f.kind = 'erased-subjects' AND f.dismissed_by IS NULL ORDER BY 1),
+        'overdue_residue', ledger.list_overdue_residue(),
         'undecided_holds', ARRAY(SELECT h.id FROM ledger.legal_hold h WHERE h.awaits_decision ORDER BY h.released_at LIMIT max_rows),
         'manual_tasks', ledger.count_tasks(max_count),
         'troubles', ledger.list_blockers(max_count))

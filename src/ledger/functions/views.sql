@@ -19,10 +19,10 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         'appeal', ledger.appeal_view(r.id), 'manual_work', CASE r.state WHEN 'in-review' THEN ledger.manual_work(r) END,
         'notices', CASE WHEN r.recipient IS NOT NULL THEN ledger.format_notices(r.id) END,
         'held', CASE WHEN r.blocked_by_omission THEN true END))
-        || jsonb_build_object('steps', ledger.with_omissions(
+        || jsonb_build_object('steps', ledger.with_overdue_residue(ledger.with_omissions(
             -- The resolve step first, then in the order in which the queues were created. Their IDs can be negative.
             (SELECT jsonb_agg(ledger.format_step(s, q) ORDER BY q.operation <> 'resolve', abs(s.queue))
-             FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue WHERE s.request = r.id)))
+             FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue WHERE s.request = r.id))))
     FROM ledger.request r WHERE r.id = request_id
     UNION ALL
     SELECT jsonb_strip_nulls(jsonb_build_object(
@@ -33,7 +33,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         'appeal', ledger.appeal_view(c.id), 'manual_work', c.decision -> 'manual_work',
         'purposes', ledger.purposes_of(c.kind, c.purposes), 'source', nullif(c.source, 'portal'),
         'portal_opt_out', nullif(c.source = 'portal', false), 'decision', c.decision))
-        || jsonb_build_object('steps', c.steps)
+        || jsonb_build_object('steps', ledger.with_overdue_residue(c.steps))
     FROM ledger.closed c WHERE c.id = request_id
 $$;
 

@@ -23,6 +23,7 @@ use super::clusters;
 use super::controller_state::WorkflowControllerState;
 use super::key_pins::update_key_pins;
 use super::ledger_summary::{LedgerReadError, LedgerSummary};
+use super::residue;
 use crate::common::context::{Context, format_error};
 use crate::common::references::ReferenceCaches;
 use crate::common::store_database::{on_recorded_primary, store_database};
@@ -31,6 +32,7 @@ use crate::common::{certificates, client_identity};
 use domicile_api::names::rights::{Role, role};
 use domicile_api::{PrivacyDataStore, RightsWorkflow};
 use domicile_ledger::LedgerCounts;
+use domicile_ledger::residue::{ResidueReport, report_residue};
 use domicile_shared::postgres::{
     ClientIdentity, ConnectError, PgConnector, Session, StoreDatabase, sqlstate,
 };
@@ -92,7 +94,9 @@ pub async fn run(
                 let (controller_state, references) = (&controller_state, &references);
                 async move {
                     let store = references.ledger_store(&workflow);
-                    if read_backlog(controller_state, &workflow, store.as_deref()).await {
+                    let reports =
+                        residue::collect_reports(&controller_state.ctx, references, &workflow);
+                    if read_backlog(controller_state, &workflow, store.as_deref(), &reports).await {
                         queue.add(object_key(&*workflow), Priority::Converging);
                     }
                 }
@@ -102,11 +106,13 @@ pub async fn run(
     }
 }
 
-/// Reads one ledger immediately, and returns whether the result should trigger a reconciliation.
+/// Passes `reports` to one ledger and reads it immediately. Returns whether the result should trigger
+/// a reconciliation.
 pub async fn read_backlog(
     controller_state: &WorkflowControllerState,
     workflow: &RightsWorkflow,
     store: Option<&PrivacyDataStore>,
+    reports: &[ResidueReport],
 ) -> bool {
     let Some(uid) = workflow.uid() else {
         return false;
@@ -117,7 +123,7 @@ pub async fn read_backlog(
     let attempt = match store {
         Some(store) => tokio::time::timeout(
             READ_TIMEOUT,
-            query_summary(controller_state, workflow, store),
+            query_summary(controller_state, workflow, store, reports),
         )
         .await
         .unwrap_or(Err(LedgerReadError(TIMEOUT_MESSAGE))),
@@ -253,6 +259,7 @@ async fn query_summary(
     controller_state: &WorkflowControllerState,
     workflow: &RightsWorkflow,
     store: &PrivacyDataStore,
+    reports: &[ResidueReport],
 ) -> Result<LedgerSummary, LedgerReadError> {
     let session = connect_to_ledger(controller_state, workflow, store).await?;
     let shared = Box::pin(sync_shared_ledger(
@@ -262,6 +269,13 @@ async fn query_summary(
         &session,
     ))
     .await;
+    // The backlog must stay readable, for example before the ledger has been migrated.
+    if !reports.is_empty()
+        && let Err(error) = Box::pin(report_residue(&session, reports)).await
+    {
+        let (namespace, workflow) = object_key(workflow);
+        tracing::warn!(%workflow, %namespace, %error, "failed to report residual copies to the ledger");
+    }
     let result = session.client.query_one(BACKLOG_QUERY, &[]).await;
     let row = result.map_err(|error| {
         LedgerReadError(match sqlstate(&error) {

@@ -56,6 +56,8 @@ pub struct LedgerSummary {
     pub sync_error: Option<String>,
     /// The targets that were removed from the spec while requests still wait for them.
     pub retired: BTreeSet<String>,
+    /// The targets whose residual copies are past their date, each with the cause and the remedy.
+    pub overdue_residue: BTreeMap<String, String>,
     /// What the workers found when they checked the erasure rules against each target, as (target
     /// name, finding).
     pub findings: BTreeSet<(String, Finding)>,
@@ -121,6 +123,7 @@ impl From<&LedgerCounts> for LedgerSummary {
             }),
             pending_targets: pending.map(|s| s.target.clone()).collect(),
             checked_rules: counts.checked.clone(),
+            overdue_residue: counts.overdue_residue.clone(),
             revision: None,
             rules_digests: None,
             sync_error: None,

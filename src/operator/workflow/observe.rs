@@ -284,7 +284,8 @@ pub async fn observe(
         // stop those pods either.
         let workflow = observed.workflow.clone();
         let store = observed.stores.get(&workflow.spec.ledger_ref.name);
-        super::backlog::read_backlog(controller_state, &workflow, store.map(AsRef::as_ref)).await;
+        super::backlog::read_backlog(controller_state, &workflow, store.map(AsRef::as_ref), &[])
+            .await;
         observed.ledger = controller_state
             .backlogs
             .strict_ledger_state(workflow.uid().as_deref());

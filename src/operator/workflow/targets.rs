@@ -142,6 +142,14 @@ pub fn collect_issues(observed: &ObservedState) -> Vec<TargetIssue> {
                 .iter()
                 .map(|target| removed_target_issue(target)),
         );
+        let overdue = summary.overdue_residue.iter();
+        issues.extend(overdue.map(|(target, cause)| TargetIssue {
+            blocks_readiness: false,
+            reason: reasons::STORE_HINDERS,
+            message: format!(
+                "copies of erased data in target {target} are past their removal date: {cause}"
+            ),
+        }));
     }
     issues.sort_by_key(|issue| !issue.blocks_readiness);
     issues

@@ -92,6 +92,9 @@ impl StepOutcome {
             },
         };
         match &step.outcome {
+            Some(FinalOutcome::Bounded { .. }) if step.residue_overdue => {
+                outcome.leave_unbounded("files or backups past their date");
+            }
             Some(FinalOutcome::Bounded { until }) => outcome.residue = Residue::Until(*until),
             Some(FinalOutcome::Excepted { section }) => outcome.retain(
                 step,

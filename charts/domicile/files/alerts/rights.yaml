@@ -136,6 +136,14 @@
   annotations:
     summary: The content scan found erased data subjects in target {{ $labels.sink }} in namespace {{ $labels.namespace }}
     runbook: docs/operations/monitoring.md#rightserasedsubjectsfound
+- alert: RightsResidueOverdue
+  expr: max by (namespace, sink) (rights_residue_overdue) > 0
+  for: 3h
+  labels:
+    severity: warning
+  annotations:
+    summary: Copies of erased data in target {{ $labels.sink }} in namespace {{ $labels.namespace }} are past the date that data subjects were given
+    runbook: docs/operations/monitoring.md#rightsresidueoverdue
 - alert: RightsScanIncomplete
   expr: max by (namespace, sink) (rights_scan_incomplete) > 0
   for: 1h

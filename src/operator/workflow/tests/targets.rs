@@ -99,6 +99,17 @@ fn reports_retained_volumes_and_passes_them_to_workers() {
     assert_eq!(store["keptVolumes"], serde_json::json!(["main-3"]));
 }
 
+#[test]
+fn reports_residue_that_is_past_its_date() {
+    let mut cluster = settled_cluster();
+    cluster.ledger.overdue_residue = [("db".to_owned(), "set spec.backup".to_owned())].into();
+    cluster.tick();
+    let (_, reason, message) = settled_condition(&mut cluster, TARGETS_READY);
+    assert_eq!(reason, reasons::STORE_HINDERS);
+    assert!(message.contains("target db are past their removal date: set spec.backup"));
+    assert_eq!(settled_condition(&mut cluster, READY).0, "True");
+}
+
 /// Makes the store's first instance the primary and has it report an error for this workflow.
 fn set_store_error(cluster: &mut FakeCluster, blocks: bool, message: &str) {
     let mut store = (*cluster.observed.stores["main"]).clone();
