@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::joins::{Exclusions, Join, RuleJoins};
-use crate::rule_graph::{ForeignKey, OnDelete, ReadAccess, RuleGraph, reachable};
+use crate::rule_graph::{ForeignKey, ReadAccess, RuleGraph, reachable};
 use crate::table_name_matching::is_owner_column;
 use domicile_requests::evidence::{Evidence, Fact};
 
@@ -55,13 +55,13 @@ impl CascadeExport {
 
 /// A rule before the indexes of all rules are known: the keys that must lead to the data subject,
 /// and those that must be NULL.
-pub(crate) struct DraftRule<'a> {
+struct DraftRule<'a> {
     followed: Vec<ForeignKey<'a>>,
     null_keys: Vec<ForeignKey<'a>>,
 }
 
 impl<'a> DraftRule<'a> {
-    pub(crate) fn following(key: ForeignKey<'a>) -> Self {
+    fn following(key: ForeignKey<'a>) -> Self {
         Self {
             followed: vec![key],
             null_keys: Vec::new(),
@@ -71,11 +71,11 @@ impl<'a> DraftRule<'a> {
 
 /// For each table, the tables whose rows are needed to find its rows.
 #[derive(Default)]
-pub(crate) struct TableDependencies(BTreeMap<u32, BTreeSet<u32>>);
+struct TableDependencies(BTreeMap<u32, BTreeSet<u32>>);
 
 impl TableDependencies {
     /// Adds the join along a foreign key and returns `true`, unless the join would create a cycle.
-    pub(crate) fn try_add(&mut self, key: &ForeignKey<'_>) -> bool {
+    fn try_add(&mut self, key: &ForeignKey<'_>) -> bool {
         let parents = |table| self.0.get(&table).into_iter().flatten().copied();
         let acyclic = !reachable(key.parent, parents).contains(&key.child);
         if acyclic {
@@ -184,17 +184,9 @@ pub(crate) fn is_owner_key(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool 
 
 /// Numbers the drafts, each given with its table's ID, after the configured rules, and turns their
 /// foreign keys into joins.
-pub(crate) fn finalize_rules(
-    graph: &RuleGraph<'_>,
-    drafts: &[(u32, DraftRule<'_>)],
-) -> Vec<CascadeRule> {
+fn finalize_rules(graph: &RuleGraph<'_>, drafts: &[(u32, DraftRule<'_>)]) -> Vec<CascadeRule> {
     let mut indexes: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
-    // A row that the database only unlinks keeps its children.
-    let deleted = drafts.iter().enumerate().filter(|(_, (_, draft))| {
-        let key = draft.followed.first();
-        key.is_some_and(|key| key.constraint.on_delete == OnDelete::Cascade)
-    });
-    for (offset, (table, _)) in deleted {
+    for (offset, (table, _)) in drafts.iter().enumerate() {
         indexes
             .entry(*table)
             .or_default()

@@ -1,6 +1,8 @@
 //! Reads what [`crate::guards`] and [`crate::row_keys`] need within the
 //! transaction of an erasure.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use mysql_async::{Row, Value};
 
 use super::catalog::Catalog;
@@ -10,7 +12,7 @@ use super::resolution::format_value;
 use super::row_query::{
     KeyedRows, SearchCriteria, primary_key_condition, row_key_string, rule_queries,
 };
-use super::rules::{ResolvedRule, keyless_cascade_rule, qualified_name, rule_graph};
+use super::rules::{ResolvedRule, qualified_name, rule_graph};
 use super::shared_rows::Locking;
 use super::{MAX_BATCH_SIZE, MySqlConnector, quote_identifier};
 use crate::bisection::{BatchItem, ConnectorError};
@@ -35,6 +37,50 @@ const SUSPECT_TRIGGERS_SQL: &str = "SELECT trigger_name FROM information_schema.
 
 /// The retained rows before the erasure.
 type RetainedRows = Vec<(ResolvedRule, KeyedRows)>;
+
+/// The held rows that were found so far, and those whose children are still to be read.
+struct HeldRowSearch<'p> {
+    plan: &'p HeldRowsPlan,
+    held: HeldRows<String>,
+    /// By the index of a key, the values that it refers to.
+    pending: BTreeMap<usize, Vec<Vec<Value>>>,
+    visited: BTreeSet<(usize, String)>,
+}
+
+impl HeldRowSearch<'_> {
+    /// Returns what to select of a table's rows: the columns that `keys` refer to, and then those of the
+    /// fingerprint, except the primary key.
+    fn list_columns(&self, rules: &[ResolvedRule], table: u32, keys: &[usize]) -> Vec<String> {
+        let keys = keys.iter().filter_map(|key| self.plan.keys.get(*key));
+        let referenced = keys.flat_map(|key| &key.column_pairs).map(|pair| &pair.1);
+        let mut columns: Vec<String> = referenced
+            .chain(self.plan.key_columns(table))
+            .map(|column| format!("t0.{}", quote_identifier(column)))
+            .collect();
+        let table_rules = rules.iter().filter(|rule| rule.table_id == table);
+        let cleared = table_rules.flat_map(|rule| &rule.cleared_columns);
+        columns.extend(cleared.map(|c| format!("CRC32(t0.{})", quote_identifier(&c.column))));
+        columns
+    }
+
+    /// Adds a row that starts with the [columns](Self::list_columns) for `keys`.
+    fn add_row(&mut self, table: &str, keys: &[usize], values: &[Value]) {
+        let fingerprint = (table.to_owned(), row_key_string(values));
+        *self.held.entry(fingerprint).or_default() += 1;
+        let mut values = values.iter().cloned();
+        for &index in keys {
+            let count = self
+                .plan
+                .keys
+                .get(index)
+                .map_or(0, |k| k.column_pairs.len());
+            let referenced: Vec<Value> = values.by_ref().take(count).collect();
+            if self.visited.insert((index, row_key_string(&referenced))) {
+                self.pending.entry(index).or_default().push(referenced);
+            }
+        }
+    }
+}
 
 impl MySqlConnector {
     pub(super) async fn query_version(
@@ -149,13 +195,6 @@ impl MySqlConnector {
         if !guards.held.is_empty() {
             let database = connection.database.clone();
             let plan = &HeldRowsPlan::new(&rule_graph(&self.rules, catalog, &database));
-            let mut rules = rules.to_vec();
-            rules.extend(
-                plan.rules
-                    .iter()
-                    .map(|r| keyless_cascade_rule(r, &database)),
-            );
-            let rules = &rules;
             // Another session does not see the erasure's changes.
             let read = |mut other: MySqlConnection| async move {
                 (
@@ -211,25 +250,24 @@ impl MySqlConnector {
         plan: &HeldRowsPlan,
         guards: ErasureGuards<'_>,
     ) -> Result<HeldRows<String>, ConnectorError> {
-        let mut held = HeldRows::new();
+        let mut search = HeldRowSearch {
+            plan,
+            held: HeldRows::new(),
+            pending: BTreeMap::new(),
+            visited: BTreeSet::new(),
+        };
         for subjects in guards.held_subjects().chunks(MAX_BATCH_SIZE) {
             let criteria = SearchCriteria::new(rules, subjects);
             for (index, rule) in rules.iter().enumerate() {
-                let table_rules = rules.iter().filter(|other| other.table_id == rule.table_id);
-                let cleared = table_rules.flat_map(|r| &r.cleared_columns);
-                let mut columns = rule.key_expressions("t0");
-                columns
-                    .extend(cleared.map(|c| format!("CRC32(t0.{})", quote_identifier(&c.column))));
-                let keys = plan.key_columns(rule.table_id);
-                columns.extend(keys.map(|column| format!("t0.{}", quote_identifier(column))));
+                let keys = plan.keys_of_rule(index);
+                let mut columns = search.list_columns(rules, rule.table_id, keys);
+                columns.extend(rule.key_expressions("t0"));
                 for query in rule_queries(rules, &criteria, index) {
                     let (sql, parameters) = query.to_sql(&columns, &[]);
                     let on_row = |row: Row| {
                         let mut values = row.unwrap();
                         if !query.owners(&values.split_off(columns.len())).is_empty() {
-                            *held
-                                .entry((rule.name.clone(), row_key_string(&values)))
-                                .or_default() += 1;
+                            search.add_row(&rule.name, keys, &values);
                         }
                         true
                     };
@@ -245,6 +283,36 @@ impl MySqlConnector {
                 }
             }
         }
-        Ok(held)
+        while let Some((index, parents)) = search.pending.pop_first() {
+            let Some(key) = plan.keys.get(index) else {
+                continue;
+            };
+            let (database, table) = qualified_name(&key.child_name, &connection.database);
+            let select = format!(
+                "SELECT {} FROM {}.{} AS t0",
+                search.list_columns(rules, key.child, &key.next).join(", "),
+                quote_identifier(&database),
+                quote_identifier(&table)
+            );
+            // The server converts each value to the type and the collation of its column.
+            let columns = Vec::from_iter(
+                key.column_pairs
+                    .iter()
+                    .map(|pair| (pair.0.clone(), ColumnType::Other)),
+            );
+            let parents = Vec::from_iter(parents.iter().map(Vec::as_slice));
+            for parents in parents.chunks(MAX_KEYS_PER_QUERY) {
+                let (condition, parameters) = primary_key_condition(&columns, parents, "t0.");
+                let sql = format!("{select} WHERE {condition}");
+                let on_row = |row: Row| {
+                    search.add_row(&key.child_name, &key.next, &row.unwrap());
+                    true
+                };
+                connection
+                    .for_each_row(&sql, parameters, self.query_timeout(), ACTION, on_row)
+                    .await?;
+            }
+        }
+        Ok(search.held)
     }
 }

@@ -161,24 +161,19 @@ pub fn cascade_rule(
         .tables
         .get(&name)
         .ok_or_else(|| missing_table_error(&name))?;
-    Ok(ResolvedRule {
-        primary_key: primary_key(&cascade.name, table)?,
-        ..keyless_cascade_rule(cascade, database)
-    })
-}
-
-/// Like [`cascade_rule`], for a query that needs no primary key.
-#[must_use]
-pub fn keyless_cascade_rule(cascade: &CascadeRule, database: &str) -> ResolvedRule {
-    let (schema, table) = qualified_name(&cascade.name, database);
     let mut rule = ResolvedRule {
         name: cascade.name.clone(),
-        quoted_table: format!("{}.{}", quote_identifier(&schema), quote_identifier(&table)),
+        quoted_table: format!(
+            "{}.{}",
+            quote_identifier(&name.0),
+            quote_identifier(&name.1)
+        ),
         table_id: cascade.table,
+        primary_key: primary_key(&cascade.name, table)?,
         ..ResolvedRule::default()
     };
     rule.set_joins(cascade.joins.clone());
-    rule
+    Ok(rule)
 }
 
 /// Returns whether a table has a primary key by which its rows can be addressed.

@@ -4,6 +4,7 @@ use futures::join;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
+use super::catalog::split_table_name;
 use super::connection::{Parameter, TargetConnection};
 use super::error::ConnectorError;
 use super::parameters::BatchParameters;
@@ -12,13 +13,13 @@ use super::queries::guards::{
 };
 use super::queries::{ParameterLayout, account_lookup_sql};
 use super::rules::{ResolvedRule, refused_error};
-use super::statement_groups::MAX_RULES_PER_STATEMENT;
-use super::table_joins::{append_cascade_rules, build_graph};
+use super::table_joins::{TableJoin, build_graph};
 use super::{
     BatchItem, PostgreSqlConnector, TransactionContext, server_timeout_ms, statements, with_timeout,
 };
 use crate::guards::{ErasureGuards, HeldRows, TargetVersion, check_held_rows, retained_rows_error};
 use crate::held_rows::HeldRowsPlan;
+use crate::joins::Join;
 use crate::row_keys::{KeyedRule, keyed_rules, usable_keys};
 use domicile_requests::model::Identifiers;
 
@@ -49,8 +50,10 @@ type RetainedRows = Vec<(ResolvedRule, Row)>;
 
 /// The rules that select the rows of held data subjects.
 struct HeldRowRules {
-    /// The `primary_key` of each also has the foreign key columns that its fingerprints cover.
+    /// The workflow's rules, and then one for each key of `plan`. The `primary_key` of each also has the
+    /// foreign key columns that its fingerprints cover.
     rules: Vec<ResolvedRule>,
+    plan: HeldRowsPlan,
     /// The indexes of the rules of each query.
     groups: Vec<Vec<usize>>,
 }
@@ -218,17 +221,33 @@ impl PostgreSqlConnector {
                 self.grantor().choose_remedy("GRANT SELECT on that table")
             ))));
         }
-        append_cascade_rules(&mut rules, &graph, &plan.rules);
+        for key in &plan.keys {
+            let (schema, table) = split_table_name(&key.child_name);
+            let join = Join {
+                rules: Vec::new(),
+                column_pairs: key.column_pairs.clone(),
+            };
+            rules.push(ResolvedRule {
+                name: key.child_name.clone(),
+                schema,
+                table,
+                oid: key.child,
+                joins: vec![TableJoin::new(&graph, key.child, Some(key.parent), join)],
+                ..ResolvedRule::default()
+            });
+        }
         for (index, rule) in rules.iter_mut().enumerate() {
             // A listed table without a primary key is compared by tuple ID, which any update changes.
             if index >= listed.len() || !rule.primary_key.is_empty() {
                 rule.primary_key.extend(plan.key_columns(rule.oid).cloned());
             }
         }
-        let added: Vec<usize> = (listed.len()..rules.len()).collect();
-        let mut groups = transaction.groups.clone();
-        groups.extend(added.chunks(MAX_RULES_PER_STATEMENT).map(<[_]>::to_vec));
-        Ok(HeldRowRules { rules, groups })
+        let groups = transaction.groups.clone();
+        Ok(HeldRowRules {
+            rules,
+            plan,
+            groups,
+        })
     }
 
     /// Reads the held rows in another session, which does not see the erasure's changes.
@@ -259,12 +278,18 @@ impl PostgreSqlConnector {
     async fn read_held_rows(
         &self,
         connection: &TargetConnection,
-        HeldRowRules { rules, groups }: &HeldRowRules,
+        HeldRowRules {
+            rules,
+            plan,
+            groups,
+        }: &HeldRowRules,
         guards: ErasureGuards<'_>,
     ) -> Result<HeldRows<i64>, ConnectorError> {
         let (mut held, subjects) = (HeldRows::new(), guards.held_subjects());
         for (rule, row) in self
-            .query_groups(connection, rules, groups, &subjects, fingerprints_sql)
+            .query_groups(connection, rules, groups, &subjects, |rules, layout| {
+                fingerprints_sql(rules, plan, layout)
+            })
             .await?
         {
             let fingerprints: Option<Vec<i64>> = row
@@ -284,7 +309,7 @@ impl PostgreSqlConnector {
         rules: &'t [ResolvedRule],
         groups: &[Vec<usize>],
         subjects: &[BatchItem<'_>],
-        build_sql: fn(&[ResolvedRule], &ParameterLayout<'_>) -> String,
+        build_sql: impl Fn(&[ResolvedRule], &ParameterLayout<'_>) -> String + Send + Sync,
     ) -> Result<Vec<(&'t ResolvedRule, Row)>, ConnectorError> {
         let mut results = Vec::new();
         if subjects.is_empty() {

@@ -15,7 +15,7 @@ use super::rules::ResolvedRule;
 use domicile_api::rights_targets::TableErasure;
 
 /// The number of rules above which an erasure is split. The rules of one schema are never split.
-pub const MAX_RULES_PER_STATEMENT: usize = 64;
+const MAX_RULES_PER_STATEMENT: usize = 64;
 
 /// Returns the rule indexes of each statement, in execution order. `listed` holds the rules as
 /// configured or expanded, and `rules` their resolved forms at the same indexes.

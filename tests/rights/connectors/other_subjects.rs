@@ -86,6 +86,70 @@ async fn hold_protects_rows_that_foreign_keys_would_delete_or_unlink() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hold_protects_rows_that_a_cycle_of_foreign_keys_reaches() {
+    let cascade = |table: &str, column: &str, parent: &str| {
+        format!(
+            "ALTER TABLE {table} ADD FOREIGN KEY ({column}) REFERENCES {parent} (id) ON DELETE CASCADE"
+        )
+    };
+    // Nobody wrote post 2 or album 2, so only the cycles lead to the rows after them. The photos and albums
+    // refer to each other in a ring.
+    let schema = format!(
+        "CREATE TABLE customer (id int PRIMARY KEY); CREATE TABLE post (id int PRIMARY KEY, author int, parent int); \
+         CREATE TABLE vote (id int PRIMARY KEY, post int, voter int); \
+         CREATE TABLE album (id uuid PRIMARY KEY, owner int, cover varchar(9)); \
+         CREATE TABLE photo (id varchar(9) PRIMARY KEY, album uuid, author int); \
+         INSERT INTO customer VALUES (1), (2), (3), (4), (5), (6); \
+         INSERT INTO post VALUES (1, 1, NULL), (2, NULL, 1), (3, 2, 2), (4, 6, NULL), (5, 5, 4), (6, NULL, 2); \
+         INSERT INTO vote VALUES (1, 6, 3), (2, 4, 5); \
+         INSERT INTO album VALUES ('{ONE}', 1, NULL), ('{TWO}', NULL, 'é'); \
+         INSERT INTO photo VALUES ('é', '{ONE}', NULL), ('b', '{TWO}', 4), ('c', '{TWO}', NULL); \
+         UPDATE album SET cover = 'c' WHERE owner = 1; {}",
+        [
+            cascade("post", "author", "customer"),
+            cascade("post", "parent", "post"),
+            cascade("vote", "post", "post"),
+            cascade("vote", "voter", "customer"),
+            cascade("album", "owner", "customer"),
+            cascade("album", "cover", "photo"),
+            cascade("photo", "album", "album"),
+            cascade("photo", "author", "customer"),
+        ]
+        .join("; "),
+        ONE = "00000000-0000-4000-8000-000000000001",
+        TWO = "00000000-0000-4000-8000-000000000002",
+    );
+    let listed =
+        ", {table: post, where: {author: customerId}}, {table: vote, follow: {post: post}}";
+    for fixture in SqlFixture::both(&schema).await {
+        for listed in ["", listed] {
+            let rules = &format!("erase: [{BY_ID}{listed}]");
+            for (id, table) in [("2", "post"), ("3", "vote"), ("4", "photo")] {
+                let result = erase_beside_hold(&fixture, rules, id).await;
+                let (reason, detail) = result.expect_err(table);
+                assert_eq!(reason, FailureReason::LegalHold, "{detail}");
+                assert!(detail.contains(&format!("rows of {table} ")), "{detail}");
+            }
+            erase_beside_hold(&fixture, rules, "5").await.unwrap();
+        }
+        let posts = "SELECT CONCAT(sum(id), '') FROM post";
+        assert_eq!(fixture.query_value(posts).await, "16");
+
+        if !matches!(fixture, SqlFixture::PostgreSql(_)) {
+            let binary_keys = format!(
+                "CREATE TABLE note (id binary(2) PRIMARY KEY, author int, parent binary(2)); INSERT INTO note VALUES \
+                 (x'ff00', 1, NULL), (x'c328', NULL, x'ff00'), (x'0001', 6, x'c328'); {}; {}",
+                cascade("note", "author", "customer"),
+                cascade("note", "parent", "note")
+            );
+            fixture.execute(&binary_keys).await;
+            let result = erase_beside_hold(&fixture, &format!("erase: [{BY_ID}]"), "6").await;
+            assert_eq!(result.unwrap_err().0, FailureReason::LegalHold);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cascade_into_shared_rows_blocks_until_a_rule_or_the_map_decides() {
     let schema = format!(
         "CREATE TABLE customer (id int PRIMARY KEY); {}",
