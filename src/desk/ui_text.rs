@@ -466,6 +466,10 @@ pub fn describe_blocker(target: Option<&str>, reason: &str, detail: Option<&str>
             format!("deletions in {target} are paused because legal holds may be missing"),
             CONTACT_WORKFLOW_ADMIN,
         ),
+        "hold-incomplete" => (
+            format!("deletions in {target} are paused because a legal hold lacks an identifier that this system uses"),
+            "Ask whoever manages legal holds to place it again with that identifier.",
+        ),
         "hold-unresolved" => (
             format!("deletions in {target} are paused until the account of a new legal hold is looked up"),
             CONTACT_WORKFLOW_ADMIN,

@@ -51,8 +51,8 @@ const OPT_IN_QUERY: Query = Query {
     timeout: Duration::from_secs(5),
 };
 const REGISTER_KEY_QUERY: Query = Query {
-    sql: "SELECT gateway.register_hash_key($1), gateway.register_identifiers($2) WHERE shared.require_pinned_keys(ARRAY[$1])",
-    types: &[Type::BYTEA, Type::TEXT_ARRAY],
+    sql: "SELECT gateway.register_hash_key($1), gateway.register_identifiers($2, $3) WHERE shared.require_pinned_keys(ARRAY[$1])",
+    types: &[Type::BYTEA, Type::TEXT_ARRAY, Type::JSONB],
     timeout: Duration::from_secs(2),
 };
 
@@ -82,7 +82,27 @@ pub struct SuppressionSnapshot {
 #[derive(Deserialize)]
 struct StoredEntries {
     complete_since: Option<Timestamp>,
+    added: Option<BTreeMap<String, Timestamp>>,
     entries: Vec<(usize, Vec<OptOutPurpose>, Option<Timestamp>)>,
+}
+
+impl StoredEntries {
+    /// Returns since when requests can have each of these values. An earlier request may have had the same
+    /// value under another name, which only the workflow's author knows.
+    fn searchable_since(
+        &self,
+        keyring: &Keyring,
+        subjects: &[Vec<LookupKey>],
+    ) -> Option<Timestamp> {
+        let (added, scheme) = (self.added.as_ref()?, keyring.scheme());
+        let values = subjects.iter().flatten().flat_map(Identifiers::iter);
+        let times = values.filter_map(|(name, value)| {
+            let names = scheme.names_of_value(name, value).into_iter();
+            // `None`, for a name that is as old as the list, is the minimum.
+            names.map(|name| added.get(name).copied()).min()?
+        });
+        times.max()
+    }
 }
 
 /// A gateway's client for lookups. It has its own connections, and falls back to standbys.
@@ -143,6 +163,7 @@ impl SuppressionReader {
         let stored = stored.ok_or(LedgerError::Unavailable(
             "this gateway's hash key is not registered",
         ))?;
+        let searchable_since = stored.searchable_since(keyring, subjects);
         let mut statuses = vec![SubjectStatus::default(); subjects.len()];
         for (position, purposes, erased_at) in stored.entries {
             let status = owners
@@ -154,7 +175,7 @@ impl SuppressionReader {
         }
         Ok(SuppressionSnapshot {
             as_of,
-            complete_since: stored.complete_since,
+            complete_since: stored.complete_since.max(searchable_since),
             statuses,
         })
     }
@@ -286,11 +307,10 @@ impl Ledger {
     /// [`SuppressionSnapshot::complete_since`].
     pub async fn register_hash_key(&self, keyring: &Keyring) -> Result<(), LedgerError> {
         let fingerprint = keyring.hash_key_fingerprint().to_vec();
+        let scheme = keyring.scheme();
+        let (names, renames) = (scheme.known_names.clone(), json!(scheme.renames));
         self.pool
-            .query(
-                &REGISTER_KEY_QUERY,
-                &[&fingerprint, &keyring.scheme().known_names],
-            )
+            .query(&REGISTER_KEY_QUERY, &[&fingerprint, &names, &renames])
             .await?;
         Ok(())
     }

@@ -7,7 +7,7 @@ use domicile_api::rights_targets::OptOutPurpose;
 use serde::{Deserialize, Serialize};
 
 use crate::resolution::LookupScope;
-use crate::workflow_file::Target;
+use crate::workflow_file::{System, Target};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -66,6 +66,9 @@ pub struct TargetCapabilities {
     pub purposes: BTreeSet<OptOutPurpose>,
     /// See [`LookupScope::addresses`].
     pub lookup_addresses: Option<Vec<Vec<String>>>,
+    /// The identifiers of a manual target. No worker sees its tasks, so the ledger checks that legal holds
+    /// have them.
+    pub task_identifiers: Option<Vec<String>>,
 }
 
 impl TargetCapabilities {
@@ -87,9 +90,11 @@ impl TargetCapabilities {
             [] if handles(RequestKind::OptOut) => OptOutPurpose::ALL.into(),
             rules => rules.iter().flat_map(|r| &r.purposes).copied().collect(),
         };
+        let is_manual = matches!(target.system, System::Manual(_));
         Self {
             operations,
             purposes,
+            task_identifiers: is_manual.then(|| target.system.required()),
             lookup_addresses: lookup.map(|lookup| lookup.addresses.clone()),
         }
     }

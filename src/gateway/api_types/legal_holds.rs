@@ -77,7 +77,7 @@ pub struct LegalHold {
     /// Whether the hold's hash key was lost. The hold then suspends every erasure at its targets.
     pub unmatchable: bool,
     /// Whether the hold also keeps other requests from erasing the data subject's rows. False after a release, or if the hold's daily key
-    /// was lost: place it again.
+    /// was lost. The hold then suspends every erasure at its targets: place it again.
     #[serde(default)]
     pub protects_rows: bool,
     /// The covered erasures of the data subject's latest 100 requests. Omitted in lists.

@@ -29,7 +29,8 @@ COMMENT ON COLUMN ledger.legal_hold.released_at IS 'Null while the hold is activ
 COMMENT ON COLUMN ledger.legal_hold.hashes IS 'The search hashes of spellings. The hold matches each request that has one of them.';
 COMMENT ON COLUMN ledger.legal_hold.key_fingerprint IS 'Identifies the latest hash key used for hashes. Requests under a newer key cannot match.';
 COMMENT ON COLUMN ledger.legal_hold.content IS 'A keyed hash that identifies a repeated call to place the hold.';
-COMMENT ON COLUMN ledger.legal_hold.waived_names IS 'The identifiers that the workflow had when the hold was placed as incomplete. The hold may lack only these.';
+COMMENT ON COLUMN ledger.legal_hold.names IS 'The names of the identifiers in spellings. Null in holds of earlier releases.';
+COMMENT ON COLUMN ledger.legal_hold.waived_names IS 'The identifiers that its targets used when the hold was placed as incomplete. The hold may lack only these.';
 COMMENT ON COLUMN ledger.legal_hold.spellings IS 'The encrypted identifiers with their variants. Null after a release or a key loss.';
 COMMENT ON COLUMN ledger.legal_hold.reference IS 'The encrypted case reference. Null after a release or a key loss, like epoch and wrapped_key.';
 COMMENT ON COLUMN ledger.legal_hold.resolved_at IS 'When a worker last looked up the accounts of the data subject. Null before the first lookup.';
@@ -111,6 +112,9 @@ COMMENT ON COLUMN ledger.suppression.names IS 'The identifier names of the reque
 COMMENT ON COLUMN ledger.suppression_state.key_fingerprint IS 'Identifies the current hash key. Null until a client registers it.';
 COMMENT ON COLUMN ledger.suppression_state.complete_since IS 'The list may lack requests from before this time. Null if no gap is known.';
 COMMENT ON COLUMN ledger.suppression_state.holds_missing_at IS 'When a gateway last reported that holds may have been lost. Suspends erasures until null.';
+COMMENT ON COLUMN ledger.identifier_name.added_at IS 'No request from before this time has the name. Null if no hash was stored until then.';
+COMMENT ON COLUMN ledger.identifier_name.renamed_to IS 'The current name of a former identifier. Null if it is current or has no successor.';
+COMMENT ON COLUMN ledger.target.task_identifiers IS 'The identifiers by which staff find a data subject at a manual target. Null for other targets.';
 COMMENT ON COLUMN ledger.target.regions IS 'The regions whose workers may process the target. Empty for a manual target.';
 COMMENT ON COLUMN ledger.target.queue IS 'The erasure queue for the current regions, from which the queues of other operations are found.';
 COMMENT ON COLUMN ledger.target.rules IS 'A digest of the rules, which say what data the target erases or exports.';

@@ -38,8 +38,8 @@ BEGIN
 END
 $$;
 
--- Returns whether a target is covered by a hold whose hash key was replaced. Such a hold could apply to any request.
--- Unlike `<>`, the two ranges use the index.
+-- Returns whether a target is covered by a hold that has lost a key. If its hash key was replaced, it could apply to any
+-- request, and if workers cannot read its identifiers, to any row. Unlike `<>`, the two ranges use the index.
 CREATE OR REPLACE FUNCTION ledger.has_unmatchable_hold(target_name text) RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 DECLARE current_key bytea := (SELECT s.key_fingerprint FROM ledger.suppression_state s WHERE s.singleton);
@@ -47,14 +47,16 @@ BEGIN
     RETURN EXISTS (
         SELECT FROM (SELECT h.excluded_targets FROM ledger.legal_hold h WHERE h.released_at IS NULL AND h.key_fingerprint < current_key
                      UNION ALL
-                     SELECT h.excluded_targets FROM ledger.legal_hold h WHERE h.released_at IS NULL AND h.key_fingerprint > current_key) unmatchable
+                     SELECT h.excluded_targets FROM ledger.legal_hold h WHERE h.released_at IS NULL AND h.key_fingerprint > current_key
+                     UNION ALL
+                     SELECT h.excluded_targets FROM ledger.legal_hold h WHERE h.released_at IS NULL AND h.spellings IS NULL) unmatchable
         WHERE target_name <> ALL (unmatchable.excluded_targets));
 END
 $$;
 
 -- Returns the `reason` and `detail` of why no request may erase data at a target, or null. Each cause is a hold that
--- cannot be matched to requests: it is missing, its hash key is lost, or its account has not been looked up yet. Status
--- reports pass `min_age` to ignore the last cause for younger holds.
+-- cannot be matched to requests: it is missing, a key is lost, its account has not been looked up yet, or it lacks an
+-- identifier of a manual target. Status reports pass `min_age` to ignore a pending lookup for younger holds.
 CREATE OR REPLACE FUNCTION ledger.hold_suspension(target_name text, min_age interval DEFAULT NULL) RETURNS jsonb
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 BEGIN
@@ -63,13 +65,23 @@ BEGIN
             'erasures are suspended because the ledger lacks legal holds that may apply; see the workflow''s Ready condition in each cluster');
     ELSIF ledger.has_unmatchable_hold(target_name) THEN
         RETURN jsonb_build_object('reason', 'hold-key-lost', 'detail',
-            'erasures are suspended because the hash key of a legal hold was lost; if this lasts for more than five minutes, '
-            || 'place each unmatchable hold again, and then release the original');
+            'erasures are suspended because a key of a legal hold was lost; if this lasts for more than five minutes, '
+            || 'place each hold again that is unmatchable or protects no rows, and then release the original');
     ELSIF EXISTS (SELECT FROM ledger.unresolved_holds() h
                   WHERE target_name <> ALL (h.excluded_targets) AND (min_age IS NULL OR h.placed_at < now() - min_age)) THEN
         RETURN jsonb_build_object('reason', 'hold-unresolved', 'detail',
             'erasures are suspended because no worker has looked up the account of a new legal hold; check the target of spec.resolve, '
             || 'any restored copy of its store, and the logs of its workers');
+    ELSIF EXISTS (SELECT FROM ledger.target t WHERE t.name = target_name AND t.task_identifiers IS NOT NULL) THEN
+        -- Workers check this for all other targets, against the rules that they apply.
+        RETURN (
+            SELECT jsonb_build_object('reason', 'hold-incomplete', 'detail', format(
+                'erasures are suspended because the legal hold %s lacks %s, by which staff erase; place the hold again with that '
+                'identifier, or as incomplete if the data subject has none, and then release the original', h.id, needed.name))
+            FROM ledger.target t CROSS JOIN unnest(t.task_identifiers) needed (name) JOIN ledger.legal_hold h
+                ON NOT coalesce(h.names || h.waived_names, '{}')
+                    && (needed.name || ARRAY(SELECT n.name FROM ledger.identifier_name n WHERE n.renamed_to = needed.name))
+            WHERE t.name = target_name AND h.released_at IS NULL AND target_name <> ALL (h.excluded_targets) ORDER BY h.id, needed.name LIMIT 1);
     END IF;
     RETURN NULL;
 END
@@ -388,9 +400,11 @@ BEGIN
     PERFORM ledger.require_quorum_commit();
     PERFORM pg_advisory_xact_lock(hashtext('ledger.legal_hold')) WHERE results @? '$[*].hashes[*]';
     FOR result IN
-        SELECT * FROM jsonb_to_recordset(results) AS given (id uuid, old_spellings bytea, spellings bytea, hashes bytea[], key_fingerprint bytea) ORDER BY id
+        SELECT * FROM jsonb_to_recordset(results) AS given (id uuid, old_spellings bytea, spellings bytea, hashes bytea[], key_fingerprint bytea, names text[])
+        ORDER BY id
     LOOP
-        UPDATE ledger.legal_hold h SET resolved_at = now(), spellings = coalesce(result.spellings, h.spellings), hashes = h.hashes || result.hashes
+        UPDATE ledger.legal_hold h SET resolved_at = now(), spellings = coalesce(result.spellings, h.spellings), hashes = h.hashes || result.hashes,
+                                       names = coalesce(result.names, h.names)
         WHERE h.id = result.id AND h.spellings = result.old_spellings AND h.key_fingerprint = result.key_fingerprint;
         IF FOUND AND result.spellings IS NOT NULL THEN
             PERFORM ledger.park_matching_requests(h) FROM ledger.legal_hold h WHERE h.id = result.id;

@@ -258,12 +258,17 @@ $$;
 
 -- Records the current and former names of the workflow's identifiers. A hash depends on the name, so a lookup that
 -- lacks a recorded name is incomplete. Other names are therefore deleted only while no hash is stored.
-CREATE OR REPLACE FUNCTION gateway.register_identifiers(known_names text[]) RETURNS void
+-- `renames` maps former names to current ones.
+CREATE OR REPLACE FUNCTION gateway.register_identifiers(known_names text[], renames jsonb DEFAULT NULL) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE has_hashes boolean := EXISTS (SELECT FROM ledger.subject_index) OR EXISTS (SELECT FROM ledger.suppression) OR EXISTS (SELECT FROM ledger.erased);
 BEGIN
-    INSERT INTO ledger.identifier_name SELECT unnest(known_names) ORDER BY 1 ON CONFLICT DO NOTHING;
-    DELETE FROM ledger.identifier_name n WHERE n.name <> ALL (known_names)
-        AND NOT EXISTS (SELECT FROM ledger.subject_index) AND NOT EXISTS (SELECT FROM ledger.suppression) AND NOT EXISTS (SELECT FROM ledger.erased);
+    -- A request can precede the first call.
+    INSERT INTO ledger.identifier_name (name, added_at)
+    SELECT unnest(known_names), CASE WHEN has_hashes AND EXISTS (SELECT FROM ledger.identifier_name) THEN now() END ORDER BY 1 ON CONFLICT DO NOTHING;
+    UPDATE ledger.identifier_name n SET renamed_to = renames ->> n.name
+    WHERE renames IS NOT NULL AND n.name = ANY (known_names) AND n.renamed_to IS DISTINCT FROM renames ->> n.name;
+    DELETE FROM ledger.identifier_name n WHERE n.name <> ALL (known_names) AND NOT has_hashes;
 END
 $$;
 
@@ -271,6 +276,7 @@ $$;
 --   entries         [0-based position of the key, suppressed purposes, time of erasure or null] for each match. An
 --                   auxiliary key never reports an erasure, because it does not identify a data subject.
 --   complete_since  since when the list is complete; now, if `known_names` lacks a name that identifiers have had
+--   added           {name: time} for those of `known_names` that earlier requests cannot have, or null
 -- The function is volatile so that it takes its snapshot after the caller has read the replay position. Its generic
 -- plan must remain efficient even if it was made while the tables were empty.
 CREATE OR REPLACE FUNCTION gateway.look_up_keys(hashes bytea[], overridden_by text[], fingerprint bytea, known_names text[]) RETURNS jsonb
@@ -279,7 +285,10 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cach
 BEGIN
     RETURN (
         SELECT jsonb_build_object('complete_since', CASE WHEN EXISTS (SELECT FROM ledger.identifier_name n WHERE n.name <> ALL (known_names))
-                                                         THEN now() ELSE list_state.complete_since END, 'entries', ARRAY(
+                                                         THEN now() ELSE list_state.complete_since END, 'added', (
+            SELECT jsonb_object_agg(known.name, coalesce(n.added_at, now()))
+            FROM unnest(known_names) known (name) LEFT JOIN ledger.identifier_name n ON n.name = known.name
+            WHERE n.name IS NULL OR n.added_at IS NOT NULL), 'entries', ARRAY(
             SELECT jsonb_build_array(lookup.number - 1, status.purposes, status.erased_at)
             FROM unnest(hashes, overridden_by) WITH ORDINALITY AS lookup (hash, overriding, number) CROSS JOIN LATERAL (
                 SELECT s.purposes, CASE WHEN s.erased AND lookup.overriding IS NULL THEN s.since END AS erased_at

@@ -1,6 +1,6 @@
 -- Publishes the workflow's targets, and handles those that were removed, or whose name now stands for other rules or
--- another system. `capabilities` maps target names to objects with the arrays `operations`, `purposes` and
--- `lookup_addresses`.
+-- another system. `capabilities` maps target names to objects with the arrays `operations`, `purposes`,
+-- `lookup_addresses` and `task_identifiers`.
 
 -- Replaces ledger.target with the targets of a `revision` of the workflow, given as parallel arrays of names,
 -- comma-separated regions and rules digests. Ignored while a multi-cluster store's operators publish the targets.
@@ -104,9 +104,11 @@ CREATE OR REPLACE FUNCTION ledger.publish_operations(capabilities jsonb) RETURNS
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE resolver ledger.target;
 BEGIN
-    UPDATE ledger.target t SET operations = c.operations, purposes = c.purposes, lookup_addresses = c.lookup_addresses
-    FROM jsonb_each(capabilities) e CROSS JOIN LATERAL jsonb_to_record(e.value) AS c (operations text[], purposes text[], lookup_addresses jsonb)
-    WHERE t.name = e.key AND (t.operations, t.purposes, t.lookup_addresses) IS DISTINCT FROM (c.operations, c.purposes, c.lookup_addresses);
+    UPDATE ledger.target t SET operations = c.operations, purposes = c.purposes, lookup_addresses = c.lookup_addresses, task_identifiers = c.task_identifiers
+    FROM jsonb_each(capabilities) e CROSS JOIN LATERAL jsonb_to_record(e.value)
+        AS c (operations text[], purposes text[], lookup_addresses jsonb, task_identifiers text[])
+    WHERE t.name = e.key AND (t.operations, t.purposes, t.lookup_addresses, t.task_identifiers)
+        IS DISTINCT FROM (c.operations, c.purposes, c.lookup_addresses, c.task_identifiers);
     IF FOUND THEN
         PERFORM ledger.reopen_partial_opt_outs();
     END IF;

@@ -51,6 +51,25 @@ pub(super) fn check_targets<'a>(
         .collect())
 }
 
+/// Returns the identifiers that staff have stated the data subject not to have. They were asked only about
+/// those of the covered targets, so a rule that moves to any other must not pass the hold.
+pub(super) fn list_waived_names(
+    hold: &HoldPlacement,
+    targets: &[Target],
+    excluded: &[&str],
+) -> BTreeSet<String> {
+    let covered = targets
+        .iter()
+        .filter(|target| hold.incomplete && !excluded.contains(&target.name.as_str()));
+    covered
+        .flat_map(|target| target.system.required())
+        .collect()
+}
+
+pub(super) fn list_names(identifiers: &Identifiers) -> BTreeSet<&str> {
+    identifiers.iter().map(|(name, _)| name).collect()
+}
+
 /// Returns the values whose hashes a request for the same data subject can have.
 pub(super) fn list_spellings(identifiers: &Identifiers, targets: &[Target]) -> Identifiers {
     let mut spellings = BTreeSet::new();

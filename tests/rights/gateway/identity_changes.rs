@@ -7,7 +7,7 @@ use domicile::api::names::rights::Role;
 use domicile::ledger::Ledger;
 use domicile::ledger::encryption::Keyring;
 use domicile::requests::model::{Identifiers, Submission};
-use domicile::requests::workflow_file::{LedgerReplacement, Workflow};
+use domicile::requests::workflow_file::{LedgerReplacement, LostKeys, Workflow};
 use jiff::Timestamp;
 use serde_json::{Value, from_value, json};
 
@@ -15,7 +15,7 @@ use super::fixture::{GatewayFixture, RunningGateway, targets};
 use super::resolution::{done_result, finish_steps};
 use crate::claiming::Claiming as _;
 use crate::gateway_client::GatewayClient;
-use crate::ledger::fixture::{encrypt_submission, new_deletion};
+use crate::ledger::fixture::{encrypt_submission, manual_target, new_deletion};
 use crate::with_timeout;
 
 async fn start_gateway(
@@ -95,6 +95,71 @@ async fn holds_opt_outs_and_steps_keep_their_meaning() {
         drop(gateway);
         lookup_is_incomplete_without_a_former_identifier(&fixture).await;
         hold_stops_the_first_request_under_a_new_hash_key(&fixture, &worker).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tasks_wait_and_lookups_are_incomplete_under_a_second_name() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        fixture.kube.grant("ada", &["list", "get", "create", "update", "hold", "lookup"]);
+        let (mut workflow, worker) = (fixture.workflow(), fixture.worker());
+        let vendor = |name: &str| {
+            let mut target = manual_target("vendor");
+            target.system = from_value(json!({"type": "Manual", "kinds": ["deletion"], "identifiers": [name]})).unwrap();
+            target
+        };
+        let count_tasks = async |client: &mut GatewayClient| {
+            client.get("/v1/targets/vendor/tasks").await.body["items"].as_array().unwrap().len()
+        };
+        let look_up = async |client: &mut GatewayClient, name: &str| {
+            let lookup = post(client, "/v1/lookups", json!({"subjects": [{name: "7"}]})).await;
+            (lookup["results"][0]["optedOut"] == json!(["sale"]), lookup["completeSince"].is_string())
+        };
+        workflow.targets = vec![vendor("customerId")];
+        worker.publish_targets(1, &workflow.targets).await.unwrap();
+        let (gateway, mut client) = start_gateway(&fixture, &workflow).await;
+        let mut hold = json!({"identifiers": {"customerId": "1"}, "basis": "litigation", "reference": "Case 1", "incomplete": true});
+        let original = post(&mut client, "/v1/holds", hold.clone()).await;
+        let original = original["id"].as_str().unwrap();
+        post(&mut client, "/v1/requests", json!({"kind": "opt-out", "purposes": ["sale"], "identifiers": {"customerId": "7"}})).await;
+
+        // Nothing shows whether the new name stands for the same values.
+        drop(gateway);
+        workflow.identifiers.push("accountId".into());
+        workflow.targets = vec![vendor("accountId")];
+        worker.publish_targets(2, &workflow.targets).await.unwrap();
+        let (gateway, mut client) = start_gateway(&fixture, &workflow).await;
+        assert_eq!(look_up(&mut client, "customerId").await, (true, false));
+        assert_eq!(look_up(&mut client, "accountId").await, (false, true));
+        let deletion = json!({"kind": "deletion", "identifiers": {"accountId": "2"}});
+        let request = format!("/v1/requests/{}", client.submit(None, &deletion).await.id());
+        assert_eq!(count_tasks(&mut client).await, 0);
+        let waiting = client.get(&request).await.body.to_string();
+        assert!(waiting.contains(&format!("{original} lacks accountId")), "{waiting}");
+
+        drop(gateway);
+        workflow.identifiers.retain(|name| name != "customerId");
+        workflow.former_identifiers = from_value(json!([{"name": "customerId", "renamedTo": "accountId"}])).unwrap();
+        let (_gateway, mut client) = start_gateway(&fixture, &workflow).await;
+        assert_eq!(look_up(&mut client, "accountId").await, (true, false));
+        assert_eq!(count_tasks(&mut client).await, 1);
+
+        // The workflow had this identifier all along, but nobody was asked for it.
+        worker.publish_targets(3, &[vendor("email")]).await.unwrap();
+        assert_eq!(count_tasks(&mut client).await, 0);
+        hold["identifiers"] = json!({"email": "held@x.example"});
+        post(&mut client, "/v1/holds", hold).await;
+        post(&mut client, &format!("/v1/holds/{original}/release"), json!({})).await;
+        assert_eq!(count_tasks(&mut client).await, 1);
+
+        // Without its identifiers, a hold cannot protect shared rows.
+        let lost = LostKeys { day: None, accepted_at: Timestamp::now() };
+        post(&mut client, "/v1/requests", json!({"kind": "deletion", "identifiers": {"accountId": "3"}})).await;
+        assert_eq!(count_tasks(&mut client).await, 2);
+        worker.close_unreadable_requests(&lost).await.unwrap();
+        assert_eq!(count_tasks(&mut client).await, 0);
     })
     .await;
 }

@@ -60,8 +60,8 @@ const SEED_CASEWORK_SQL: &str = "\
     INSERT INTO ledger.appeal (request, original, original_deciders) \
     SELECT id, id, '{}' FROM (SELECT id FROM ledger.request UNION ALL SELECT id FROM ledger.closed) r \
     WHERE ('x' || right(id::text, 8))::bit(32)::int % 1000 = 0; \
-    INSERT INTO ledger.legal_hold (id, basis, excluded_targets, review_by, placed_by, hashes, key_fingerprint, content) \
-    SELECT id, 'other', '{}', current_date, 'ada', ARRAY[substring(hashes FOR 16)], '', '' FROM ledger.request WHERE assignee = 'ada'; \
+    INSERT INTO ledger.legal_hold (id, basis, excluded_targets, review_by, placed_by, hashes, key_fingerprint, content, spellings) \
+    SELECT id, 'other', '{}', current_date, 'ada', ARRAY[substring(hashes FOR 16)], '', '', '' FROM ledger.request WHERE assignee = 'ada'; \
     SELECT ledger.park_steps(ARRAY(SELECT id FROM ledger.legal_hold), '{1}')";
 
 /// Reports that the erasures of the aggregated claims are done.
