@@ -1,14 +1,18 @@
 //! Detects rules that were added too late for an open request: they select rows through other rows that
 //! an earlier erasure of that request has deleted or unlinked. Such a rule finds nothing, which proves
-//! nothing. Each erasure therefore records which rules it applied. Performs no I/O.
+//! nothing. The rule that did so may have been changed or removed since, so each erasure records both
+//! which rules it applied and what they changed. Performs no I/O.
 
 use std::collections::BTreeSet;
 
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::reach::Reach;
+use crate::reach::{Reach, selects_by_key};
 use crate::row_keys::{is_generated_key, key_name};
-use crate::rule_graph::{TableRule, clears_only_matched_columns, matches_column, reachable};
+use crate::rule_graph::{
+    OnDelete, TableRule, clears_only_matched_columns, matches_column, reachable,
+};
 use domicile_api::rights_targets::TableErasure;
 use domicile_requests::evidence::{Evidence, Fact, FactKind};
 use domicile_requests::model::Identifiers;
@@ -16,7 +20,7 @@ use domicile_requests::model::Identifiers;
 /// What the rules of a SQL target need in order to find their rows. Empty for any other target.
 #[derive(Debug, Default)]
 pub struct RuleDependencies {
-    /// The digests of all rules, separated by spaces.
+    /// The digests of all rules, a slash, and those of their [changes](digest_change).
     digests: String,
     dependent_rules: BTreeSet<DependentRule>,
 }
@@ -29,46 +33,44 @@ struct DependentRule {
     sources: BTreeSet<Source>,
 }
 
+/// The rows of a table, or one of their columns.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Source {
+    /// With the schema pattern in place of a tenant's schema.
     table: String,
+    /// A name under which evidence may count the table's rows.
+    counted_as: String,
+    column: Option<String>,
     /// The name of the [recorded keys](crate::row_keys) that can stand in for the table's rows.
     key_name: Option<String>,
 }
 
-/// A table whose erasure breaks a rule's way to its rows.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct BrokenLink {
-    table: u32,
-    /// Whether the primary keys of the erased rows would repair the link.
-    needs_only_keys: bool,
-}
-
 impl RuleDependencies {
     pub(crate) fn new(reach: &Reach<'_>) -> Self {
-        let (mut digests, mut dependent_rules) = (BTreeSet::new(), BTreeSet::new());
+        let (mut digests, mut changes) = (BTreeSet::new(), BTreeSet::new());
+        let mut dependent_rules = BTreeSet::new();
         for &TableRule { rule, table } in &reach.graph.rules {
-            let digest = digest_rule(reach, rule);
-            let sources = find_sources(reach, table, rule);
-            if !sources.is_empty() {
-                dependent_rules.insert(DependentRule {
-                    table: reach.generalize(&rule.table),
-                    digest: digest.clone(),
-                    sources,
-                });
-            }
-            digests.insert(digest);
+            let (name, digest) = (reach.generalize(&rule.table), digest_rule(reach, rule));
+            let deletes = rule.clear_columns.is_empty().then_some(None);
+            let columns = rule.clear_columns.iter().map(|c| Some(c.as_str()));
+            changes.extend(columns.chain(deletes).map(|c| digest_change(&name, c)));
+            digests.insert(digest.clone());
+            dependent_rules.insert(DependentRule {
+                table: name,
+                digest,
+                sources: find_sources(reach, table, rule),
+            });
         }
-        let digests: Vec<String> = digests.into_iter().collect();
+        let join = |digests: BTreeSet<String>| Vec::from_iter(digests).join(" ");
         Self {
-            digests: digests.join(" "),
+            digests: format!("{} / {}", join(digests), join(changes)),
             dependent_rules,
         }
     }
 
     /// Adds the current rules to the evidence of one erasure.
     pub fn record_rules(&self, erased: &mut Evidence) {
-        if !self.digests.is_empty() && erased.has(FactKind::Rows) {
+        if !self.dependent_rules.is_empty() && erased.has(FactKind::Rows) {
             erased.record(Fact::RuleDigests(self.digests.clone()));
         }
     }
@@ -84,21 +86,15 @@ impl RuleDependencies {
         let Some(erasures) = prior.erasures().filter(|_| !self.digests.is_empty()) else {
             return;
         };
-        // The evidence keeps only two erasures, so the one that broke a link may be gone.
-        let reported = prior.late_rules().unwrap_or_default();
-        let mut late: BTreeSet<&String> = self
-            .dependent_rules
-            .iter()
-            .map(|rule| &rule.table)
-            .filter(|table| reported.contains(table))
-            .collect();
+        let mut late: BTreeSet<&String> = BTreeSet::new();
         // The retry of an erasure whose response was lost counts no rows.
         let has_counts = erasures.first().is_some_and(|e| e.has(FactKind::Rows));
         for (index, erasure) in erasures.iter().enumerate() {
             let (rows, digests) = (erasure.rows().unwrap_or_default(), erasure.rule_digests());
-            let is_applied = |rule: &DependentRule| match &digests {
-                Some(digests) => digests.contains(&rule.digest),
-                // Earlier releases recorded only the tables.
+            // Earlier releases recorded only the tables, which may have been changed in any way.
+            let recorded = digests.as_deref().and_then(|d| d.split_once('/'));
+            let is_applied = |rule: &DependentRule| match recorded {
+                Some((rules, _)) => rules.contains(&rule.digest),
                 None => rows.contains_key(&rule.table),
             };
             let uses_keys = !only_probes || index + 1 < erasures.len();
@@ -107,17 +103,24 @@ impl RuleDependencies {
                 uses_keys && !keys.is_empty() && keys.iter().all(|key| is_generated_key(key))
             };
             let is_lost = |source: &Source| {
-                let count = rows.get(&source.table);
+                let count = rows.get(&source.counted_as);
                 count.is_some_and(|count| *count > 0 || !has_counts)
+                    && recorded.is_none_or(|(_, changes)| {
+                        changes.contains(&digest_change(&source.table, source.column.as_deref()))
+                    })
                     && !source.key_name.as_ref().is_some_and(is_recorded)
             };
             let rules = self.dependent_rules.iter();
-            let rules = rules.filter(|rule| rule.sources.iter().any(is_lost) && !is_applied(rule));
+            let rules = rules.filter(|rule| !is_applied(rule) && rule.sources.iter().any(is_lost));
             late.extend(rules.map(|rule| &rule.table));
         }
         prior.remove(FactKind::LateRules);
         prior.record_names(Fact::LateRules, late);
     }
+}
+
+fn digest(value: &Value) -> String {
+    hex::encode(&Sha256::digest(value.to_string())[..4])
 }
 
 /// The digest is the same for all tenants, so that a new tenant changes no rule.
@@ -130,76 +133,126 @@ fn digest_rule(reach: &Reach<'_>, rule: &TableErasure) -> String {
     for name in joined.chain([&mut rule.table]) {
         *name = reach.generalize(name);
     }
-    hex::encode(&Sha256::digest(serde_json::json!(rule).to_string())[..4])
+    digest(&json!(rule))
 }
 
+/// Identifies the clearing of a column or, without one, the deletion of rows.
+fn digest_change(table: &str, column: Option<&str>) -> String {
+    digest(&json!([table, column]))
+}
+
+/// Returns all that `rule` reads on the way to its rows, whether or not a current rule changes it.
 fn find_sources(reach: &Reach<'_>, table: u32, rule: &TableErasure) -> BTreeSet<Source> {
-    let upstream = |link: BrokenLink| {
-        let cascades = reach.cascades.iter().filter(|key| key.child == link.table);
-        let cascades = cascades.map(|key| BrokenLink {
-            table: key.parent,
-            needs_only_keys: false,
-        });
-        let rules = reach.graph.own_rules_of(link.table);
-        let joins = rules.flat_map(|(_, rule)| find_broken_links(reach, link.table, rule));
-        cascades.chain(joins).collect::<Vec<_>>()
+    let mut search = SourceSearch {
+        reach,
+        visited: BTreeSet::new(),
+        sources: BTreeSet::new(),
     };
-    let mut links = find_broken_links(reach, table, rule);
     // A rule that only clears its own link has nothing left to do once that link is gone.
-    if reach.clears_link(table, rule) && !clears_only_matched_columns(rule) {
-        links.push(BrokenLink {
-            table,
-            needs_only_keys: true,
-        });
-    }
-    let mut sources = BTreeSet::new();
-    for link in links.into_iter().flat_map(|link| reachable(link, upstream)) {
-        for (_, source) in reach.graph.own_rules_of(link.table) {
-            let is_final = source.clear_columns.is_empty() || source.table == reach.lookup.table;
-            let is_keyed =
-                link.needs_only_keys && is_final && source.joined_tables().next().is_none();
-            let key_name = match reach.graph.primary_key(link.table) {
-                Some([column]) if is_keyed => Some(key_name(&source.table, column)),
-                _ => None,
-            };
-            // Evidence counts a tenant's rows under the schema pattern, if the rule has one.
-            let names = [source.table.clone(), reach.generalize(&source.table)];
-            sources.extend(names.map(|table| Source {
-                table,
-                key_name: key_name.clone(),
-            }));
+    if !clears_only_matched_columns(rule) {
+        for column in selecting_columns(rule) {
+            search.add(table, Some(column), true);
         }
     }
-    sources
+    search.add_joins(table, rule);
+    search.sources
 }
 
-/// Returns the other tables through which `rule` selects its rows, unless an erasure leaves the way intact.
-fn find_broken_links(reach: &Reach<'_>, table: u32, rule: &TableErasure) -> Vec<BrokenLink> {
-    let graph = &reach.graph;
-    let parents = rule.follow.iter().filter_map(|(column, parent)| {
-        let parent = graph.table_by_name(parent)?;
-        let key = reach.followed_key(table, rule, column, parent);
-        (!reach.keeps_key(parent, &key)).then(|| BrokenLink {
-            table: parent,
-            needs_only_keys: graph.primary_key(parent) == Some(&key),
-        })
-    });
-    let unlinking = graph
-        .outgoing(table)
-        .iter()
-        .filter(|key| reach.unlinks(key) && key.columns.iter().any(|c| matches_column(rule, c)));
-    let children = rule.referenced_by.iter().filter_map(|(column, child)| {
-        let child = graph.table_by_name(child)?;
-        let loses_reference = |(_, other): (usize, &TableErasure)| {
-            !reach.keeps_link(child, other) || other.clear_columns.contains(column)
+fn selecting_columns(rule: &TableErasure) -> impl Iterator<Item = &String> {
+    let matched = rule.columns.keys().chain(rule.follow.keys());
+    matched.chain(rule.only.keys()).chain(&rule.key_scope)
+}
+
+struct SourceSearch<'r, 'a> {
+    reach: &'r Reach<'a>,
+    /// The rules that a join has led to, with the joined columns.
+    visited: BTreeSet<(usize, Vec<String>)>,
+    sources: BTreeSet<Source>,
+}
+
+impl SourceSearch<'_, '_> {
+    fn add_joins(&mut self, table: u32, rule: &TableErasure) {
+        let reach = self.reach;
+        for (column, parent) in &rule.follow {
+            if let Some(parent) = reach.graph.table_by_name(parent) {
+                let key = reach.followed_key(table, rule, column, parent);
+                self.add_joined_rows(parent, &key, true);
+            }
+        }
+        for (column, child) in &rule.referenced_by {
+            if let Some(child) = reach.graph.table_by_name(child) {
+                self.add_joined_rows(child, std::slice::from_ref(column), false);
+            }
+        }
+        for key in reach.graph.outgoing(table) {
+            let is_matched = key.columns.iter().any(|c| matches_column(rule, c));
+            if is_matched && key.constraint.on_delete == OnDelete::Unlink {
+                self.add(key.parent, None, false);
+                self.add_cascading_ancestors(key.parent);
+            }
+        }
+    }
+
+    /// Adds the data subject's rows in a table, of which a join reads `columns`.
+    fn add_joined_rows(&mut self, table: u32, columns: &[String], is_parent: bool) {
+        let reach = self.reach;
+        let needs_only_keys = is_parent && reach.graph.primary_key(table) == Some(columns);
+        for (index, rule) in reach.graph.own_rules_of(table) {
+            let is_carried = is_parent && selects_by_key(rule, columns);
+            if is_carried || !self.visited.insert((index, columns.to_vec())) {
+                continue;
+            }
+            self.add(table, None, needs_only_keys);
+            for column in selecting_columns(rule).chain(columns) {
+                self.add(table, Some(column), needs_only_keys);
+            }
+            self.add_cascading_ancestors(table);
+            self.add_joins(table, rule);
+        }
+    }
+
+    fn add_cascading_ancestors(&mut self, table: u32) {
+        let reach = self.reach;
+        let parents = |table: u32| {
+            let keys = reach.graph.outgoing(table).iter();
+            keys.filter(|key| key.constraint.on_delete == OnDelete::Cascade)
+                .map(|key| key.parent)
         };
-        (reach.deletes_from(child) || graph.own_rules_of(child).any(loses_reference))
-            .then_some(child)
-    });
-    let others = unlinking.map(|key| key.parent).chain(children);
-    let others = others.map(|table| BrokenLink {
-        table,
-        needs_only_keys: false,
-    });
-    parents.chain(others).collect()
+        for ancestor in reachable(table, parents) {
+            if ancestor != table {
+                self.add(ancestor, None, false);
+            }
+        }
+    }
+
+    /// `needs_only_keys` means that the primary keys of the erased rows would repair the link.
+    fn add(&mut self, table: u32, column: Option<&String>, needs_only_keys: bool) {
+        let reach = self.reach;
+        let is_keyed = reach.graph.own_rules_of(table).all(|(_, rule)| {
+            let is_final = rule.clear_columns.is_empty() || rule.table == reach.lookup.table;
+            is_final && rule.joined_tables().next().is_none()
+        });
+        let listed = reach.graph.table_name(table);
+        let key_name = match reach.graph.primary_key(table) {
+            Some([key]) if needs_only_keys && is_keyed => Some(key_name(listed, key)),
+            _ => None,
+        };
+        // A former rule may have named the table with or without its schema.
+        let mut names = BTreeSet::from([listed.to_owned()]);
+        if let Some(table) = reach.tables.get(&table) {
+            let qualified = format!("{}.{}", table.schema, table.bare_name);
+            names.extend([table.name.clone(), qualified]);
+        }
+        for name in names {
+            // Evidence counts a tenant's rows under the schema pattern, if the rule has one.
+            let table = reach.generalize(&name);
+            self.sources
+                .extend([name, table.clone()].map(|counted_as| Source {
+                    table: table.clone(),
+                    counted_as,
+                    column: column.cloned(),
+                    key_name: key_name.clone(),
+                }));
+        }
+    }
 }

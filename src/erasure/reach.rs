@@ -210,15 +210,9 @@ impl<'a> Reach<'a> {
     }
 
     fn keeps_key_within(&self, table: u32, referenced: &[String], depth: usize) -> bool {
-        // The request itself carries such a key.
-        let is_identifier = |rule: &TableErasure| {
-            rule.only.is_empty()
-                && rule.joined_tables().next().is_none()
-                && rule.columns.keys().eq(BTreeSet::from_iter(referenced))
-        };
         self.cascades.iter().all(|key| key.child != table)
             && self.graph.own_rules_of(table).all(|(_, rule)| {
-                is_identifier(rule)
+                selects_by_key(rule, referenced)
                     || self.keeps_link_within(table, rule, depth)
                         && !rule.clear_columns.iter().any(|c| referenced.contains(c))
             })
@@ -241,7 +235,7 @@ impl<'a> Reach<'a> {
     }
 
     /// Returns whether an erasure clears a column by which `rule` selects its rows.
-    pub fn clears_link(&self, table: u32, rule: &TableErasure) -> bool {
+    fn clears_link(&self, table: u32, rule: &TableErasure) -> bool {
         let rules = self.graph.rules_of(table);
         let mut cleared = rules.flat_map(|(_, other)| &other.clear_columns);
         cleared.any(|column| {
@@ -314,6 +308,14 @@ impl<'a> Reach<'a> {
             || self.graph.is_shared_parent(table.oid)
             || table.columns.iter().any(names_account)
     }
+}
+
+/// Returns whether `rule` compares exactly these columns with identifiers, so that the request itself
+/// carries their values.
+pub fn selects_by_key(rule: &TableErasure, key: &[String]) -> bool {
+    rule.only.is_empty()
+        && rule.joined_tables().next().is_none()
+        && rule.columns.keys().eq(BTreeSet::from_iter(key))
 }
 
 fn selects_all_rows_of(rule: &TableErasure, other: &TableErasure) -> bool {

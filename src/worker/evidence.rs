@@ -47,9 +47,14 @@ pub fn merge_erasures(
             (Some(false), Some(false)) => Some(false),
             _ => None,
         };
-        // Keep only the first erasure, which shows the original data, and the latest one.
-        // Otherwise, the evidence for a cache that is refilled for days would grow without limit.
-        erasures.truncate(1);
+        // Keep only the first erasure under each set of rules, which shows what those have changed, and the
+        // latest one. Otherwise, the evidence for a cache that is refilled for days would grow without limit.
+        if let [.., previous, latest] = erasures.as_slice()
+            && (!latest.has(FactKind::RuleDigests)
+                || latest.rule_digests() == previous.rule_digests())
+        {
+            erasures.pop();
+        }
         erasures.push(erased);
     }
     let found = found.filter(|_| !erasures.is_empty());
@@ -92,6 +97,18 @@ mod tests {
         let prior = merge_erasures(&Evidence::default(), [erased.clone(), erased]);
         let merged = merge_erasures(&prior, [evidence_with_found(Some(false))]);
         assert_eq!(merged["retained"], retained);
+    }
+
+    #[test]
+    fn first_erasure_under_each_set_of_rules_is_kept() {
+        let erasures = ["a", "a", "b", "b", "c", "c", "c"];
+        let erasures = erasures.map(|rules| Evidence::from([Fact::RuleDigests(rules.into())]));
+        let merged = merge_erasures(&Evidence::default(), erasures);
+        let kept = merged.erasures().unwrap().into_iter();
+        assert_eq!(
+            kept.filter_map(|e| e.rule_digests()).collect::<String>(),
+            "abcc"
+        );
     }
 
     #[test]

@@ -90,8 +90,10 @@ CREATE OR REPLACE FUNCTION ledger.late_rule_omissions(target_name text, evidence
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT late.name, format(
         'the rule for %1$s was added or changed after this request had erased the rows or columns by which it finds the data subject''s '
-        'rows, so those may remain: select them with `where` instead, or erase the unlinked rows of %1$s yourself and accept this omission',
-        t.table_name), a.justification
+        'rows, so those may remain: select them with `where` instead, or erase the unlinked rows of %1$s yourself. Then add '
+        '{target: %2$s, omission: "%3$s", reason: ErasedSeparately, because: REASON} to spec.acceptedOmissions, '
+        'and remove it once the request has closed',
+        t.table_name, target_name, late.name), a.justification
     FROM jsonb_array_elements_text(evidence -> 'lateRules') AS t (table_name)
     CROSS JOIN LATERAL (SELECT 'unlinked rows of ' || t.table_name) late (name)
     LEFT JOIN ledger.acceptance a ON a.target = target_name AND a.omission = late.name

@@ -40,7 +40,7 @@ BEGIN
         ELSE
             -- Flatten the first attempt, one that kept shared rows, and the probe. `rows` matters only with omissions.
             -- `erased` becomes [] if data was retained and no row was erased, and otherwise [{}].
-            facts := (coalesce(facts #> '{erased,0}', '{}') || coalesce(jsonb_path_query_first(facts, '$.erased[*] ? (exists(@.sharedRowsKeptIn))'), facts #> '{erased,1}', '{}')
+            facts := (coalesce(facts #> '{erased,0}', '{}') || coalesce(jsonb_path_query_first(facts, '$.erased[*] ? (exists(@.sharedRowsKeptIn))'), facts #> '{erased,-1}', '{}')
                       || coalesce(facts -> 'probed', '{}')) - ignored_keys
                 - '{found,rows}'::text[] || facts - '{erased,probed}'::text[] - ignored_keys - CASE WHEN step ? 'omissions' THEN '' ELSE 'rows' END
                 || CASE WHEN NOT facts ? 'erased' THEN '{}'::jsonb

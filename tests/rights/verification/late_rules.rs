@@ -84,6 +84,54 @@ async fn request_waits_until_a_rule_can_find_the_rows_of_an_erased_parent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn request_waits_although_the_rule_that_deleted_the_parent_was_weakened_or_removed() {
+    let schema = "CREATE TABLE patient (id int PRIMARY KEY, name text);
+        CREATE TABLE visit (id int PRIMARY KEY, patient_id int REFERENCES patient (id) ON DELETE SET NULL, ward text);
+        CREATE TABLE lab_result (id int PRIMARY KEY, taken_at int, finding text);
+        CREATE TABLE notice (id int);
+        INSERT INTO patient VALUES (6, 'Ida'); INSERT INTO visit VALUES (60, 6, 'B'); INSERT INTO lab_result VALUES (1, 60, 'anemia')";
+    let anonymized = "{table: patient, where: {id: customerId}, clearColumns: [name]}";
+    let visit = "table: visit, where: {patient_id: customerId}";
+    let (notice, lab_result) = (
+        "{table: notice, subjectData: None}",
+        "{table: lab_result, subjectData: None}",
+    );
+    let run = async |first: String, last: String, table: &str| {
+        let app = SqlFixture::postgresql(schema).await;
+        let mut clinic = Deployment::start(&app, &first).await;
+        let id = clinic.submit(json!({"customerId": "6"})).await;
+        clinic.wait_for_state(&id, "in-review").await.unwrap();
+        clinic.change(&app, &last);
+        let omissions = wait_for_omissions(&mut clinic, &id).await;
+        let late = format!("unlinked rows of {table}");
+        assert!(omissions.contains(&json!(late)), "{omissions:?}");
+
+        let acceptance = format!(
+            "acceptedOmissions: [{{target: shop, omission: {late}, reason: ErasedSeparately, because: by hand}}]"
+        );
+        clinic.change(&app, &format!("{last}{acceptance}"));
+        clinic.wait_for_state(&id, "closed").await.unwrap();
+    };
+    // The first rules lack `notice`, which keeps the request open.
+    let weakened = run(
+        format!("erase: [{anonymized}, {{{visit}}}]"),
+        format!(
+            "erase: [{anonymized}, {{{visit}, clearColumns: [ward]}}, {{table: lab_result, follow: {{taken_at: visit}}}}]\n\
+             dataMap: [{notice}]\n"
+        ),
+        "lab_result",
+    );
+    let removed = run(
+        "erase: [{table: patient, where: {id: customerId}}]\n\
+         dataMap: [{table: visit, subjectData: None}, {table: visit, columns: [patient_id], subjectData: None}]"
+            .to_owned(),
+        format!("erase: [{{{visit}}}]\ndataMap: [{notice}, {lab_result}, {{table: patient, subjectData: None}}]\n"),
+        "visit",
+    );
+    tokio::join!(weakened, removed);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn column_added_to_unlinked_rows_is_an_omission_of_that_request_alone() {
     let app = SqlFixture::postgresql(CLINIC).await;
     let (mut clinic, id) = erase_first(&app).await;
