@@ -54,7 +54,7 @@ use self::client::{ClientCache, MongoClient, Topology};
 use self::collections::validate_collection;
 use self::count::ReadOptions;
 use self::erase::WriteResult;
-use self::queries::SubjectQuery;
+use self::queries::{SubjectQuery, batch_filter};
 use self::validation::validate_rules;
 use domicile_api::rights_targets::{CollectionErasure, IdentifierRequirements};
 use domicile_erasure::connector::{
@@ -62,7 +62,7 @@ use domicile_erasure::connector::{
     residue_or_unbounded,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_erasure::guards::ErasureGuards;
+use domicile_erasure::guards::{ErasureGuards, held_data_error};
 use domicile_erasure::identifiers::check_requirements;
 use domicile_requests::evidence::{Counts, Evidence, Fact, StandbyCounts};
 use domicile_requests::model::Finding;
@@ -198,6 +198,46 @@ impl MongoDbConnector {
         Ok(())
     }
 
+    /// Fails the data subjects whose erasure would change a document that a held one's would change too,
+    /// before anything of theirs is erased.
+    async fn guard_held_documents(
+        &self,
+        client: &MongoClient,
+        states: &mut SubjectStates,
+        guards: ErasureGuards<'_>,
+    ) -> Result<(), TargetError> {
+        let options = self.primary_read_options();
+        for held_rule in &self.rules {
+            let mut held = Vec::new();
+            for identifiers in guards.held {
+                held.push(SubjectQuery::new(held_rule, identifiers)?);
+            }
+            client
+                .add_stored_spellings(held_rule, Vec::from_iter(&mut held), &options)
+                .await?;
+            let held = batch_filter(&Vec::from_iter(&held));
+            for (rule_index, rule) in self.rules.iter().enumerate() {
+                // Removing one data subject's elements leaves those of another intact.
+                let is_separate = rule.take_out.is_some() && held_rule.take_out.is_some();
+                if is_separate || rule.collection != held_rule.collection {
+                    continue;
+                }
+                let mut queries: Vec<&SubjectQuery> = Vec::new();
+                for state in states.iter().flatten() {
+                    queries.extend(state.queries.get(rule_index));
+                }
+                let shared = client.find_shared(rule, &queries, &held, &options).await?;
+                let error = held_data_error(&format!("documents of {}", rule.collection));
+                for (state, is_shared) in states.iter_mut().filter(|s| s.is_ok()).zip(shared) {
+                    if is_shared {
+                        *state = Err(error.clone());
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn primary_read_options(&self) -> ReadOptions {
         ReadOptions {
             timeout: self.limits.response,
@@ -265,6 +305,10 @@ impl MongoDbConnector {
         let mut states = self.subject_states(&client, subjects, &options).await?;
         self.guard_shared_arrays(&client, &mut states, guards)
             .await?;
+        if !guards.held.is_empty() {
+            self.guard_held_documents(&client, &mut states, guards)
+                .await?;
+        }
         let mut active: Vec<&mut SubjectState> = states.iter_mut().flatten().collect();
         let (mut operation_time, mut erased_uncounted) = (None, false);
         let collections = BTreeSet::from_iter(

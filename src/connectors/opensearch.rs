@@ -46,7 +46,7 @@ use serde_json::Value;
 use self::client::OpenSearchClient;
 use self::erase::{PendingSubject, RuleEraser};
 use self::indices::ResolvedIndices;
-use self::queries::{SubjectQuery, subject_query};
+use self::queries::{SubjectQuery, any_of, subject_query, subjects_per_query};
 use self::validation::validate_rules;
 use domicile_api::rights_targets::{IdentifierRequirements, IndexErasure};
 use domicile_erasure::connector::{
@@ -55,6 +55,7 @@ use domicile_erasure::connector::{
 };
 use domicile_erasure::credentials::CredentialsVersion;
 use domicile_erasure::export::ExportWriter;
+use domicile_erasure::guards::{ErasureGuards, held_data_error};
 use domicile_erasure::identifiers::check_requirements;
 use domicile_requests::evidence::{Counts, Evidence, Fact};
 use domicile_requests::model::Finding;
@@ -198,15 +199,57 @@ impl OpenSearchConnector {
         Ok(())
     }
 
+    /// Fails the data subjects whose erasure would change a document that a held one's would change too,
+    /// and resets their counts, so that nothing of theirs is erased.
+    async fn guard_held_documents(
+        &self,
+        client: &OpenSearchClient,
+        all_indices: &[ResolvedIndices],
+        batch: &mut [BatchMember],
+        guards: ErasureGuards<'_>,
+    ) -> Result<(), TargetError> {
+        for (held_rule, held_indices) in self.rules.iter().zip(all_indices) {
+            for held in held_filters(held_rule, held_indices, guards)? {
+                for (number, (rule, indices)) in self.rules.iter().zip(all_indices).enumerate() {
+                    // Removing one data subject's elements leaves those of another intact.
+                    let is_separate = rule.take_out.is_some() && held_rule.take_out.is_some();
+                    let overlaps = indices.names.iter().any(|n| held_indices.names.contains(n));
+                    if is_separate || !overlaps {
+                        continue;
+                    }
+                    let queries: Vec<&Value> = batch
+                        .iter()
+                        .filter_map(|member| Some(&member.queries.get(number)?.filter))
+                        .collect();
+                    let primary_only = indices.segment_replication;
+                    let counts = client
+                        .count(&rule.index, &queries, Some(&held), primary_only)
+                        .await?;
+                    for (member, count) in batch.iter_mut().zip(counts) {
+                        if count > 0 {
+                            let documents = format!("documents of {}", rule.index);
+                            member.failure = Some(held_data_error(&documents));
+                            member.counts.fill(0);
+                        }
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Counts and then erases each data subject's documents, rule by rule.
     async fn erase_batch(
         &self,
         subjects: &[Subject<'_>],
+        guards: ErasureGuards<'_>,
     ) -> Result<SubjectResults<Evidence>, TargetError> {
         let client = self.client(&self.erase_client)?;
         let all_indices = self.resolve_indices(&client).await?;
         let (mut batch, failures) = self.prepare_batch(&all_indices, subjects);
         self.count_documents(&client, &all_indices, &mut batch, true)
+            .await?;
+        self.guard_held_documents(&client, &all_indices, &mut batch, guards)
             .await?;
         let rules = self.rules.iter().zip(&all_indices).enumerate();
         let (element_rules, document_rules): (Vec<_>, Vec<_>) =
@@ -311,6 +354,33 @@ impl OpenSearchConnector {
     }
 }
 
+/// Returns queries that together match the held data subjects' documents of a rule.
+fn held_filters(
+    rule: &IndexErasure,
+    indices: &ResolvedIndices,
+    guards: ErasureGuards<'_>,
+) -> Result<Vec<Value>, TargetError> {
+    let mut queries = Vec::new();
+    for held in guards.held {
+        // No erasure could find a document by a value that the field cannot search for.
+        let is_searchable = |(name, value): &(&str, &str)| {
+            subject_query(
+                rule,
+                &indices.fields,
+                &[(*name, *value)].into_iter().collect(),
+            )
+            .is_ok()
+        };
+        let searchable = held.iter().filter(is_searchable).collect();
+        queries.push(subject_query(rule, &indices.fields, &searchable)?);
+    }
+    let clauses = queries.iter().map(|query| query.address_clauses).max();
+    // The batch's own clauses count toward the server's limit too.
+    let size = subjects_per_query(rule, clauses.unwrap_or(0)).div_ceil(2);
+    let filters: Vec<&Value> = queries.iter().map(|query| &query.filter).collect();
+    Ok(filters.chunks(size).map(any_of).collect())
+}
+
 /// Returns one result per data subject, in input order.
 fn collect_results<T>(
     batch: Vec<BatchMember>,
@@ -329,7 +399,16 @@ impl Connector for OpenSearchConnector {
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.limits.with_timeout(self.erase_batch(subjects)).boxed()
+        self.erase_guarded(subjects, ErasureGuards::default())
+    }
+
+    fn erase_guarded<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        guards: ErasureGuards<'a>,
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        let erasure = self.erase_batch(subjects, guards);
+        self.limits.with_timeout(erasure).boxed()
     }
 
     fn probe<'a>(

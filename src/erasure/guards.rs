@@ -99,13 +99,16 @@ pub fn check_held_rows<F: Ord>(
     else {
         return Ok(());
     };
-    let message = format!(
-        "the erasure waits, because it would change rows of {table} that a legal hold protects"
-    );
-    Err(ConnectorError::for_subject(TargetError::new(
-        FailureReason::LegalHold,
-        message,
-    )))
+    let error = held_data_error(&format!("rows of {table}"));
+    Err(ConnectorError::for_subject(error))
+}
+
+/// Returns the error for an erasure that would change a held data subject's `data`.
+#[must_use]
+pub fn held_data_error(data: &str) -> TargetError {
+    let message =
+        format!("the erasure waits, because it would change {data} that a legal hold protects");
+    TargetError::new(FailureReason::LegalHold, message)
 }
 
 /// Returns the error for an erasure that deleted retained rows. `triggers` are the suspects.

@@ -86,6 +86,32 @@ impl MongoClient {
         Ok(counts)
     }
 
+    /// Returns for each query whether the rule would erase one of its documents that match `other` too.
+    pub async fn find_shared(
+        &self,
+        rule: &CollectionErasure,
+        queries: &[&SubjectQuery],
+        other: &Document,
+        options: &ReadOptions,
+    ) -> Result<Vec<bool>, TargetError> {
+        let mut filters = vec![batch_filter(queries)];
+        filters.extend(queries.iter().map(|query| query.filter()));
+        let mut results = Vec::new();
+        for filter in filters {
+            let shared = doc! {"$and": [restrict_to_unerased(rule, filter), other.clone()]};
+            let pipeline = vec![doc! {"$match": shared}, doc! {"$count": "count"}];
+            let mut found = false;
+            self.aggregate(rule, pipeline, options, |_| found = true)
+                .await?;
+            // The first filter covers the whole batch, which rarely shares a document.
+            if !found && results.is_empty() {
+                return Ok(vec![false; queries.len()]);
+            }
+            results.push(found);
+        }
+        Ok(results.split_off(1))
+    }
+
     pub async fn aggregate(
         &self,
         rule: &CollectionErasure,

@@ -22,6 +22,7 @@ const MAX_SHARDS_PER_SCROLL: usize = 128;
 /// The combined settings and mappings of the indices that a rule covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolvedIndices {
+    pub names: Vec<String>,
     /// Mappings of the fields that the rule matches on, by name.
     pub fields: BTreeMap<String, FieldMapping>,
     /// Indices that do not accept deletes, with the cause.
@@ -76,6 +77,7 @@ impl ResolvedIndices {
             .map(|(index, entry)| (index.as_str(), entry.get("settings").unwrap_or(&null)))
             .collect();
         let mut resolved = Self {
+            names: indices.keys().map(|name| (*name).to_owned()).collect(),
             fields: BTreeMap::new(),
             blocked: BTreeMap::new(),
             missing_fields: Vec::new(),

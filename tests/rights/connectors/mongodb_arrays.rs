@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::mongodb::{MongoDbFixture, target};
 use super::suite::{
-    ExportItem, TargetFixture, as_subjects, assert_absent, erase, erase_ok, export_ok, identifiers,
-    probe,
+    ExportItem, TargetFixture, as_subjects, assert_absent, assert_hold_stops_only_first, erase,
+    erase_ok, export_ok, identifiers, probe,
 };
 
 /// Builds a rule that removes the matching elements from `array`, or deletes the document if
@@ -340,4 +340,24 @@ async fn only_addresses_match_in_any_case() {
     let chat = doc! {"_id": 1, "members": &stored[2..]};
     assert_eq!(all_documents(&fixture, "chat").await, [chat]);
     assert_eq!(collection.count_documents(doc! {}).await.unwrap(), 10_008);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: MongoDB is a large program that `make setup` doesn't install"]
+async fn hold_protects_shared_documents_but_not_the_elements_of_others() {
+    let fixture = MongoDbFixture::new().await;
+    let mails = [("a@x.y", BOB.to_uppercase()), ("b@x.y", ADA.to_owned())];
+    let mails = mails.map(|(from, to)| doc! {"from": from, "to": to});
+    fixture.collection("mail").insert_many(mails).await.unwrap();
+    let chat = doc! {"members": ["a@x.y", "b@x.y", BOB]};
+    fixture.collection("chat").insert_one(chat).await.unwrap();
+    let connector = fixture.connector_for_target(&target(vec![
+        rule("chat", "members", "members"),
+        rule("mail", "from", ""),
+        rule("mail", "to", ""),
+    ]));
+    assert_hold_stops_only_first(&*connector, BOB, ["a@x.y", "b@x.y"]).await;
+    assert_eq!(all_documents(&fixture, "mail").await.len(), 1);
+    let chat = all_documents(&fixture, "chat").await.remove(0);
+    assert_eq!(chat.get_array("members").unwrap().len(), 2);
 }

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 
 use super::opensearch::{OpenSearchFixture, rule};
 use super::suite::{
-    ExportItem, TargetFixture, assert_absent, erase, erase_ok, export_ok, identifiers,
+    ExportItem, TargetFixture, assert_absent, assert_hold_stops_only_first, erase, erase_ok,
+    export_ok, identifiers,
 };
 use crate::servers::wait_until;
 
@@ -218,5 +219,28 @@ async fn only_addresses_match_in_any_case() {
     assert_eq!(evidence[0]["documents"], json!({"mail": 2, "chat": 1}));
     assert_eq!(sources(&fixture, "mail").await.len(), 2);
     let chat = json!({"members": stored[2..]});
+    assert_eq!(sources(&fixture, "chat").await, [chat]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: OpenSearch is a large program that `make setup` doesn't install"]
+async fn hold_protects_shared_documents_but_not_the_elements_of_others() {
+    let fixture = OpenSearchFixture::new().await;
+    let held_mail = json!({"from": "a@x.y", "to": BOB});
+    let documents = [
+        ("mail", held_mail.clone()),
+        ("mail", json!({"from": "b@x.y", "to": ADA})),
+        ("chat", json!({"members": ["a@x.y", "b@x.y", BOB]})),
+    ];
+    fixture.server.index_documents(&documents).await;
+    let rules = [
+        take_out_rule("chat", "members.keyword", "members"),
+        rule("mail", &[("from.keyword", "email")]),
+        rule("mai*", &[("to.keyword", "email")]),
+    ];
+    let connector = fixture.connector_for_rules("held", &rules);
+    assert_hold_stops_only_first(&*connector, BOB, ["a@x.y", "b@x.y"]).await;
+    assert_eq!(sources(&fixture, "mail").await, [held_mail]);
+    let chat = json!({"members": ["a@x.y", BOB]});
     assert_eq!(sources(&fixture, "chat").await, [chat]);
 }

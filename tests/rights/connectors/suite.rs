@@ -18,6 +18,7 @@ use domicile::connectors::{
     Connector, ConnectorLimits, ExportWriter, FailureReason, Presence, Subject, SubjectResults,
     TargetError,
 };
+use domicile::erasure::guards::ErasureGuards;
 use domicile::requests::evidence::Evidence;
 use domicile::requests::model::Identifiers;
 use futures::FutureExt as _;
@@ -180,6 +181,26 @@ pub async fn probe(
         assert_eq!(results.len(), subjects.len(), "one result per subject");
     }
     result
+}
+
+/// Erases two addresses while a third is held.
+pub async fn assert_hold_stops_only_first(
+    connector: &dyn Connector,
+    held: &str,
+    erased: [&str; 2],
+) {
+    let guards = ErasureGuards {
+        held: &[identifiers(&[("email", held)])],
+        ..ErasureGuards::default()
+    };
+    let people = erased.map(|email| identifiers(&[("email", email)]));
+    let subjects = as_subjects(&people);
+    let results = connector.erase_guarded(&subjects, guards).await.unwrap();
+    let reasons = results.iter().map(|r| r.as_ref().err().map(|e| e.reason));
+    assert_eq!(
+        Vec::from_iter(reasons),
+        [Some(FailureReason::LegalHold), None]
+    );
 }
 
 /// Erases the subjects and panics unless every erasure succeeds.

@@ -31,6 +31,7 @@ fn omission_names_are_stable() {
     assert_eq!(finding.name(), "sales");
     let missing_fields = ["a", "b", "c"].map(|index| ("id".to_owned(), index.to_owned()));
     let indices = ResolvedIndices {
+        names: Vec::new(),
         fields: BTreeMap::new(),
         blocked: BTreeMap::new(),
         missing_fields: missing_fields.into(),
