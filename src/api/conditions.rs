@@ -290,6 +290,8 @@ pub mod reasons {
     pub const KEYS_DAMAGED: &str = "KeysDamaged";
     /// The workflow has used another ledger, whose legal holds and opt-outs the current one lacks.
     pub const LEDGER_REPLACED: &str = "LedgerReplaced";
+    /// Another workflow erases the same data, and neither knows the other's legal holds.
+    pub const WORKFLOWS_OVERLAP: &str = "WorkflowsOverlap";
     /// An administrator accepted the loss of the keys, and new keys are being generated.
     pub const LOST_KEYS_ACCEPTED: &str = "LostKeysAccepted";
     /// The ledger is unreachable.

@@ -21,6 +21,7 @@
 //! - [`schema`], `reach`: all tables of a SQL database, and what the rules do to them
 //! - `data_map`: whatever neither the rules nor the data map account for
 //! - `mysql_triggers`: the tables that MySQL's triggers fill
+//! - `neighbors`: foreign keys between the tables of two workflows
 //! - `function_source`: guesses which tables a trigger reads and writes
 //! - [`target_check`]: all checks of a target
 //! - [`content_scan`]: searches the rows of a SQL database for identifiers
@@ -84,6 +85,7 @@ mod function_source;
 mod held_rows;
 mod mysql;
 mod mysql_triggers;
+mod neighbors;
 mod postgresql;
 mod reach;
 mod retaining_connector;

@@ -15,7 +15,7 @@ use crate::late_rules::RuleDependencies;
 use crate::reach::{BoundRules, Reach};
 use crate::rule_graph::TableRule;
 use crate::schema::{Schema, TypeClass};
-use crate::{data_map, mysql_triggers};
+use crate::{data_map, mysql_triggers, neighbors};
 use domicile_api::rights_targets::{Resolution, RulesFile, TableErasure};
 use domicile_requests::data_map::{MappedTable, TableEffect};
 use domicile_requests::model::{Finding, Severity};
@@ -68,6 +68,8 @@ impl TargetContext<'_> {
 #[derive(Default)]
 pub struct TargetChecker {
     cached: Option<CachedSchema>,
+    /// The tables that other workflows erase in the same database, for the next check.
+    pub neighbor_tables: BTreeSet<String>,
     /// The tables of a SQL target, as of the last check.
     pub tables: Vec<MappedTable>,
     pub dependencies: Arc<RuleDependencies>,
@@ -101,12 +103,15 @@ impl TargetChecker {
             findings.push(Finding::new(Severity::Blocking, detail));
         }
         if let Some(rules) = context.target.system.sql_rules() {
+            let neighbor_tables = self.neighbor_tables.clone();
             let schema = self.read_schema(connector, version).await?;
             let bound = context.bind(schema, &rules);
             let reach = Reach::new(schema, &bound);
             let dependencies = RuleDependencies::new(&reach);
             let accounts = AccountRules::new(&reach);
-            self.tables = check_schema(&reach, context, &rules, &mut findings);
+            let tables = check_schema(&reach, context, &rules, &mut findings);
+            findings.extend(neighbors::check_cascades(&reach, &neighbor_tables));
+            self.tables = tables;
             self.dependencies = Arc::new(dependencies);
             self.accounts = Arc::new(accounts);
         }

@@ -133,6 +133,12 @@ impl Casework {
         hold: &HoldPlacement,
         workflow: &Workflow,
     ) -> Result<Uuid, CaseworkError> {
+        if workflow.refuses_holds() {
+            return Err(CaseworkError::Conflict(
+                "another workflow erases the same data, and would ignore this hold: place the hold in the workflow that this \
+                 workflow's Ready condition names",
+            ));
+        }
         let reference = hold.reference.trim();
         if !is_single_line(reference, MAX_REFERENCE_CHARS) {
             let remedy =

@@ -53,6 +53,7 @@ use store::attest::Attestor;
 use store::controller_state::StoreControllerState;
 use store::metrics::StoreMetrics;
 use workflow::backlog::BacklogCache;
+use workflow::claims::registry::ClaimRegistry;
 use workflow::controller_state::WorkflowControllerState;
 use workflow::metrics::WorkerMetrics;
 use workflow::scaling::state::ScalingCache;
@@ -223,6 +224,7 @@ impl Operator {
         let workflows = Arc::new(WorkflowControllerState {
             ctx: ctx.clone(),
             backlogs: BacklogCache::default(),
+            claims: ClaimRegistry::default(),
             scaling: self.scaling,
         });
         let backups = Arc::new(BackupController::new(references.clone(), workflows.clone()));

@@ -27,6 +27,7 @@
 //! - `store_copies`: the targets in which account lookups run too
 //! - `locality`: the Kubernetes cluster of each pool and target, if the ledger spans several
 //! - `clusters` and `agreement`: the state that those clusters share, and their differences
+//! - `claims` and `overlap`: the data that each workflow erases, and that two have in common
 //! - `ledger_summary`: the result of reading a ledger
 //! - `residue`: the copies of erased data that the targets' stores can still have
 //! - `assess`: derives the workflow's status
@@ -46,6 +47,7 @@ pub mod backlog;
 pub mod build;
 pub mod child_kinds;
 mod child_names;
+pub mod claims;
 pub mod clusters;
 pub mod controller_state;
 pub mod coverage;
@@ -61,6 +63,7 @@ pub mod lost_keys;
 pub mod metrics;
 pub mod observe;
 mod orphaned_bindings;
+mod overlap;
 pub mod plan;
 mod portal;
 pub mod referenced_secrets;
@@ -86,7 +89,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-use super::common::context::{Context, backoff, call_api, format_error};
+use super::common::context::{backoff, call_api, format_error};
 use super::common::metadata::is_paused;
 use super::common::owned_objects::{ApplyError, report_apply_error};
 use super::common::ownership::apply::delete_remaining_anchor;
@@ -94,7 +97,7 @@ use super::common::reader::Reader;
 use super::common::references::ReferenceCaches;
 use super::common::triggers::Triggers;
 use super::common::unparsable;
-use super::common::work_queue::{Job, ObjectKey, QueueConfig, Requeue};
+use super::common::work_queue::{Job, ObjectKey, Priority, QueueConfig, Requeue, WorkQueue};
 use super::coordination::keys::{KeySet, leftovers};
 use super::topology::affected;
 use assess::StatusDraft;
@@ -146,6 +149,7 @@ pub async fn run(
     let controller = async {
         ctx.caches.objects.wait_for_sync().await;
         orphaned_bindings::queue_at_startup(ctx, &references, queue);
+        observe::register_deployed_claims(&controller_state, &references);
         let changes = futures::stream::select(
             triggers.placement.throttled(TRIGGER_INTERVAL),
             triggers.referenced_stores.throttled(TRIGGER_INTERVAL),
@@ -157,7 +161,12 @@ pub async fn run(
             }),
             queue.run(QUEUE, |mut job| {
                 job.is_initial &= started_at.elapsed() < FIRST_READ_TIMEOUT;
-                reconcile(controller_state.clone(), references.clone(), job)
+                reconcile(
+                    controller_state.clone(),
+                    references.clone(),
+                    queue.clone(),
+                    job,
+                )
             }),
         );
     };
@@ -179,6 +188,7 @@ pub async fn run(
 async fn reconcile(
     controller_state: Arc<WorkflowControllerState>,
     references: Arc<ReferenceCaches>,
+    queue: WorkQueue,
     job: Job,
 ) -> Requeue {
     // Boxed because the futures hold the whole observed state.
@@ -187,6 +197,9 @@ async fn reconcile(
         Ok(None) => Box::pin(reconcile_live(&controller_state, &references, &job.key)).await,
         Err(error) => Err(error.into()),
     };
+    for neighbor in controller_state.claims.take_affected() {
+        queue.add(neighbor, Priority::Converging);
+    }
     let (metrics, (namespace, name)) = (&controller_state.ctx.metrics, &job.key);
     match result {
         Ok(requeue) => {
@@ -261,7 +274,7 @@ async fn reconcile_live(
         .acquire()
         .await
         .map_err(anyhow::Error::from)?;
-    let Some(workflow) = get_workflow(ctx, key).await? else {
+    let Some(workflow) = get_workflow(controller_state, key).await? else {
         return Ok(Requeue::Never);
     };
     let observed = Box::pin(observe::observe(
@@ -294,15 +307,16 @@ async fn reconcile_live(
 /// Reads a workflow from the API server. Returns `None` if it no longer exists or cannot be
 /// deserialized. The latter is reported on the object.
 async fn get_workflow(
-    ctx: &Context,
+    controller_state: &WorkflowControllerState,
     key: &ObjectKey,
 ) -> anyhow::Result<Option<Arc<RightsWorkflow>>> {
-    let (namespace, name) = key;
+    let (ctx, (namespace, name)) = (&*controller_state.ctx, key);
     let api: Api<DeserializeGuard<RightsWorkflow>> = Api::namespaced(ctx.client.clone(), namespace);
     let error = match call_api("get the workflow", api.get_opt(name)).await? {
         Some(DeserializeGuard(Ok(workflow))) => return Ok(Some(Arc::new(workflow))),
         Some(DeserializeGuard(Err(error))) => error.to_string(),
         None => {
+            controller_state.claims.remove(key);
             Box::pin(orphaned_bindings::delete(ctx, key)).await?;
             let cleanup =
                 delete_remaining_anchor::<RightsWorkflow>(ctx, key, "workflow", labels::WORKFLOW);

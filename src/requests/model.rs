@@ -356,6 +356,9 @@ pub enum FinalOutcome {
 /// target's store grants by itself.
 pub const PENDING_GRANT: &str = "the store's grant is pending, and takes up to a minute";
 
+/// The name of the only omission that cannot be accepted. Must match `ledger.rebuild_omissions`.
+pub const CASCADE_BETWEEN_WORKFLOWS: &str = "cascade between workflows";
+
 /// Returns whether the finding or failure with this `detail` resolves without a user's action.
 #[must_use]
 pub fn is_pending_grant(detail: &str) -> bool {
@@ -419,7 +422,8 @@ impl Finding {
     /// or its text.
     #[must_use]
     pub fn matches_acceptance(&self, omission: &str) -> bool {
-        omission == self.name() || omission == truncate_name(&self.detail)
+        self.name() != CASCADE_BETWEEN_WORKFLOWS
+            && (omission == self.name() || omission == truncate_name(&self.detail))
     }
 
     /// Sets the object that the finding refers to.

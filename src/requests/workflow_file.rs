@@ -6,7 +6,7 @@
 //!
 //! The file contains no secrets. Credentials are mounted as separate files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -72,6 +72,8 @@ pub struct Workflow {
     /// Set if the workflow has used another ledger, whose legal holds and opt-outs this one lacks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ledger_replacement: Option<LedgerReplacement>,
+    #[serde(default)]
+    pub sharing: DataSharing,
     /// Request kinds that a different user must approve when staff submit them
     /// (`spec.desk.secondPerson`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -110,6 +112,36 @@ pub struct LedgerReplacement {
     pub at: Timestamp,
     /// Whether an administrator has accepted the loss. Until then, workers erase nothing.
     pub accepted: bool,
+}
+
+/// How a workflow's data relates to that of other workflows, which do not know its legal holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DataSharing {
+    /// Set while another workflow erases the same data, which suspends erasures.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub overlap: Option<Overlap>,
+    /// By target name. Only the operator reads them.
+    pub locations: BTreeMap<String, TargetLocation>,
+    /// The tables that other workflows erase in the database of a SQL target, by target name.
+    pub neighbor_tables: BTreeMap<String, BTreeSet<String>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Overlap {
+    /// This workflow added the overlap, and the other one keeps erasing.
+    Added,
+    /// Both workflows have been erasing the data, and the other one is not suspended yet.
+    OneSided,
+    /// Both workflows are suspended.
+    Mutual,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetLocation {
+    /// The addresses of the server. Any of them identifies it.
+    pub hosts: BTreeSet<String>,
+    pub database: String,
 }
 
 /// The settings of `spec.mail`, without the credentials.
@@ -245,7 +277,16 @@ impl Workflow {
     /// Returns whether erasures are suspended, because the ledger may lack legal holds.
     #[must_use]
     pub fn lacks_holds(&self) -> bool {
-        self.ledger_replacement.is_some_and(|r| !r.accepted)
+        self.ledger_replacement.is_some_and(|r| !r.accepted) || self.sharing.overlap.is_some()
+    }
+
+    /// Returns whether another workflow could erase the data that a new legal hold covers.
+    #[must_use]
+    pub fn refuses_holds(&self) -> bool {
+        matches!(
+            self.sharing.overlap,
+            Some(Overlap::Added | Overlap::OneSided)
+        )
     }
 
     /// Returns whether another user must approve such a request when a staff member submits it.

@@ -9,6 +9,7 @@
 //! The checker runs alongside the target's loops, which wait only for the first check. A check
 //! never queries a data subject's data.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -240,6 +241,7 @@ impl RuleChecker {
     ) -> Result<Vec<Finding>, TargetError> {
         *version = self.connector.read_version().await?;
         let workflow = self.workflow.borrow().clone();
+        checker.neighbor_tables = self.neighbor_tables();
         let context = TargetContext {
             target: &self.target,
             resolution: workflow.resolve.as_ref(),
@@ -248,6 +250,12 @@ impl RuleChecker {
         checker
             .check(&*self.connector, context, version.as_ref())
             .await
+    }
+
+    fn neighbor_tables(&self) -> BTreeSet<String> {
+        let workflow = self.workflow.borrow();
+        let tables = workflow.sharing.neighbor_tables.get(&self.target.name);
+        tables.cloned().unwrap_or_default()
     }
 
     /// Reports which system the target leads to, and returns whether the call succeeded. A target
@@ -315,6 +323,7 @@ impl RuleChecker {
     /// Waits until `delay` has passed, a check is requested, or the credentials change.
     async fn wait_for_next_check(&self, delay: Duration) {
         let credentials = self.credentials_fingerprint();
+        let neighbor_tables = self.neighbor_tables();
         let started_at = BootInstant::now();
         loop {
             let remaining = delay.saturating_sub(BootInstant::now().duration_since(started_at));
@@ -330,6 +339,9 @@ impl RuleChecker {
                     self.reschedule_failed_steps().await;
                 }
                 () = tokio::time::sleep(remaining.min(CREDENTIALS_POLL_INTERVAL)) => {}
+            }
+            if self.neighbor_tables() != neighbor_tables {
+                return;
             }
             if self.credentials_fingerprint() != credentials {
                 self.signals.maybe_fixed.notify_one();

@@ -92,7 +92,7 @@ async fn read_hold(casework: &Casework, id: Uuid) -> Result<Json<LegalHold>, Pro
     responses(
         (status = 201, description = "The hold is in effect", body = LegalHold),
         (status = 403, description = "The caller is not authorized (requires the RBAC verb `hold`)"),
-        (status = 409, description = "The idempotency key was used for a different or a released hold"),
+        (status = 409, description = "The idempotency key was used for a different or a released hold, or another workflow erases the same data"),
         (status = 422, description = "The body failed validation"),
     ),
 )]

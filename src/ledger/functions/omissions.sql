@@ -33,8 +33,8 @@ BEGIN
                coalesce(entry.item -> 'declared', a.justification) AS accepted
         FROM ledger.all_findings() f
         CROSS JOIN LATERAL (SELECT item, ledger.omission_name(item) AS name FROM jsonb_array_elements(f.findings) AS j (item)) entry
-        -- An acceptance can quote the finding's name or its text.
-        LEFT JOIN ledger.acceptance a ON a.target = f.target
+        -- An acceptance can quote the finding's name or its text. None can waive another workflow's legal holds.
+        LEFT JOIN ledger.acceptance a ON a.target = f.target AND entry.name <> 'cascade between workflows'
             AND a.omission IN (entry.name, left(entry.item ->> 'detail', 500))
         WHERE entry.item ->> 'weight' = 'leaves-out' AND NOT ledger.is_retired_target(f.target)
         ORDER BY f.target, entry.name, a.justification IS NULL AND NOT entry.item ? 'declared', entry.item ->> 'detail', a.omission),

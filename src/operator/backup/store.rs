@@ -504,6 +504,7 @@ mod tests {
         let workflows = WorkflowControllerState {
             ctx: new_operator(&FakeApiServer::default()).ctx,
             backlogs: Default::default(),
+            claims: Default::default(),
             scaling: Arc::default(),
         };
         let controller = BackupController::new(Arc::new(references), Arc::new(workflows));

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::backlog::cache::BacklogCache;
+use super::claims::registry::ClaimRegistry;
 use super::scaling::state::ScalingCache;
 use crate::common::context::Context;
 
@@ -12,6 +13,8 @@ pub struct WorkflowControllerState {
     pub ctx: Arc<Context>,
     /// The last known state of each workflow's ledger (its database of requests).
     pub backlogs: BacklogCache,
+    /// The data that each workflow erases.
+    pub claims: ClaimRegistry,
     /// The latest decisions on the number of worker pods, which are also exported as metrics.
     pub scaling: Arc<ScalingCache>,
 }

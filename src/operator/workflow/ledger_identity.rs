@@ -13,11 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use super::ledger_summary::LedgerState;
 use super::observe::ObservedState;
+use super::overlap;
 use super::step::Step;
 use crate::common::effective_policy::Problem;
 use domicile_api::conditions::reasons;
 use domicile_api::labels;
-use domicile_requests::workflow_file::LedgerReplacement;
+use domicile_requests::workflow_file::{LedgerReplacement, Overlap};
 
 /// The value of the annotation [`labels::LEDGER`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,12 +41,15 @@ pub struct LedgerRecord {
     /// The first entry of [`erased_data`] for each target. All of them might not fit in an annotation.
     #[serde(default)]
     erases: Vec<String>,
+    /// The entries of `erases` that the workflow gave up while it had legal holds.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    relinquished: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     deleted_at: Option<Timestamp>,
     /// When the deletion completed. The workflow accepts opt-outs until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stopped_at: Option<Timestamp>,
-    /// The [`overlapping_workflows`] without whose holds and opt-outs this one may run.
+    /// The [`predecessors`] without whose holds and opt-outs this one may run.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     accepted_overlaps: BTreeSet<String>,
 }
@@ -85,27 +89,51 @@ fn erased_data(observed: &ObservedState) -> Vec<Vec<String>> {
     tables
 }
 
-/// Returns the other workflows that erase the same data, and have legal holds or were deleted, unless
-/// `record` accepts them. A deletion ends a workflow's opt-outs too, so it needs its own confirmation.
-fn overlapping_workflows(observed: &ObservedState, record: &LedgerRecord) -> Vec<String> {
-    let mut own = erased_data(observed).concat();
-    own.extend(
-        observed
-            .workflow
-            .spec
-            .targets
-            .iter()
-            .map(|t| t.name.clone()),
-    );
+/// Returns every name under which a record could list the data that this workflow erases.
+fn erased_names(observed: &ObservedState) -> Vec<String> {
+    let mut names = erased_data(observed).concat();
+    let targets = observed.workflow.spec.targets.iter();
+    names.extend(targets.map(|target| target.name.clone()));
+    names
+}
+
+/// Returns the workflows that used to erase the same data, unless `record` accepts them: those that were
+/// deleted, and those that gave up the data while they had legal holds.
+fn predecessors(observed: &ObservedState, record: &LedgerRecord) -> Vec<String> {
+    let own = erased_names(observed);
+    let namespace = observed.workflow.namespace().unwrap_or_default();
     let others = observed.other_ledgers.iter();
     others
-        .filter(|(_, other)| other.erases.iter().any(|data| own.contains(data)))
-        .filter_map(|(name, other)| match other.deleted_at {
-            Some(at) => Some(format!("{name}@{at}")),
-            None => other.last_hold_at.map(|_| name.clone()),
+        .filter_map(|(name, other)| {
+            let has_relinquished = other.relinquished.iter().any(|data| own.contains(data));
+            let is_related = has_relinquished || other.erases.iter().any(|data| own.contains(data));
+            // Until its deletion completes, a workflow can accept more holds and opt-outs.
+            let is_running = observed
+                .neighbors
+                .contains_key(&(namespace.clone(), name.clone()));
+            match other.deleted_at {
+                Some(at) if !is_running => is_related.then(|| format!("{name}@{at}")),
+                _ => has_relinquished.then(|| name.clone()),
+            }
         })
         .filter(|overlap| !record.accepted_overlaps.contains(overlap))
         .collect()
+}
+
+fn record_erased_data(observed: &ObservedState, record: &mut LedgerRecord) {
+    let has_holds = record.last_hold_at.is_some();
+    // No hold was placed for data that the workflow is not allowed to erase.
+    let is_overlap_added = || overlap::sharing(observed).overlap == Some(Overlap::Added);
+    if !observed.rules_files.unusable.is_empty() || has_holds && is_overlap_added() {
+        return;
+    }
+    let (erased, own) = (erased_data(observed), erased_names(observed));
+    let first_entries = erased.iter().filter_map(|data| data.first().cloned());
+    let earlier = std::mem::replace(&mut record.erases, first_entries.collect());
+    record.relinquished.extend(earlier);
+    record
+        .relinquished
+        .retain(|data| has_holds && !own.contains(data));
 }
 
 /// Returns the record that the current ledger would have, once its store is initialized. A drill's
@@ -131,17 +159,14 @@ fn current(observed: &ObservedState) -> Option<LedgerRecord> {
         record.replaced_at = Some(used_since(observed));
         record.interim.take_if(|(_, id)| is_accepted(observed, id));
     }
-    let erased = erased_data(observed).into_iter();
-    if observed.rules_files.unusable.is_empty() {
-        record.erases = erased.filter_map(|data| data.into_iter().next()).collect();
-    }
+    record_erased_data(observed, &mut record);
     record.deleted_at = observed
         .workflow
         .metadata
         .deletion_timestamp
         .as_ref()
         .map(|at| at.0);
-    let overlaps = overlapping_workflows(observed, &record);
+    let overlaps = predecessors(observed, &record);
     if is_accepted(observed, &overlaps.join(",")) {
         record.accepted_overlaps.extend(overlaps);
     }
@@ -200,7 +225,7 @@ pub fn replacement(observed: &ObservedState) -> Option<LedgerReplacement> {
 pub fn problem(observed: &ObservedState) -> Option<Problem> {
     const DATA: &str = "the requests, legal holds and opt-outs";
     let record = current(observed)?;
-    let overlaps = overlapping_workflows(observed, &record);
+    let overlaps = predecessors(observed, &record);
     let in_store = |store: &str, remedy: &str| {
         format!(
             "{DATA} that the workflow stored in an earlier store {store}. {remedy}To continue without it"
@@ -219,7 +244,7 @@ pub fn problem(observed: &ObservedState) -> Option<Problem> {
         let remedy =
             "If you renamed the workflow, return to the earlier name. To continue under this name";
         (
-            format!("{DATA} of another workflow for the same data: {names}. {remedy}"),
+            format!("{DATA} of an earlier workflow for the same data: {names}. {remedy}"),
             overlaps.join(","),
         )
     } else {

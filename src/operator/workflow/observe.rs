@@ -4,9 +4,10 @@
 //! Nodes, Regions and policies come from reflector caches, and the ledger state comes from
 //! `backlog`. The caller's `Reader` is the source of the workflow's own objects.
 //!
-//! This module never writes. From a user's Secret it keeps only the key names, never the values.
+//! This module never writes. From a user's Secret it keeps only the key names, and the addresses in URLs.
 //! The credentials of targets go directly from their Secret to the worker pods.
 
+use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::api::{DynamicObject, ListParams};
@@ -16,6 +17,9 @@ use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
 use super::child_names::is_child;
+use super::claims::Claims;
+use super::claims::locations::{Locations, Locator};
+use super::claims::registry::Neighbors;
 use super::clusters::ObservedClusters;
 use super::controller_state::WorkflowControllerState;
 use super::effective_rules::{self, FileContents, RulesFiles};
@@ -23,7 +27,7 @@ use super::keys;
 use super::ledger_identity::LedgerRecord;
 use super::ledger_summary::LedgerState;
 use super::locality::Locality;
-use super::referenced_secrets::{SecretKeys, UrlDatabase, postgres_urls, referenced_secrets};
+use super::referenced_secrets::{SecretFacts, SecretKeys, UrlDatabase, referenced_secrets};
 use super::scaling::state::ScalingReport;
 use super::step::Frontend;
 use crate::common::certificates::{self, CaSet, CertificateInfo};
@@ -99,6 +103,9 @@ pub struct ObservedState {
     pub referenced_secrets: BTreeMap<String, SecretKeys>,
     /// The databases that the targets' PostgreSQL URLs name.
     pub url_databases: Vec<UrlDatabase>,
+    /// The locations in the targets' URLs, as they are spelled there.
+    pub url_locations: Locations,
+    pub neighbors: Neighbors,
     /// The last known state of the ledger.
     pub ledger: LedgerState,
     /// The latest scaling decision for the workers.
@@ -195,12 +202,14 @@ pub async fn observe(
         .iter()
         .find(|s| s.name_any() == workflow.spec.ledger_ref.name);
     let local = Locality::new(&workflow, ledger.map(AsRef::as_ref)).local_part();
-    let secret_reads = referenced_secrets(&local).into_iter().map(|name| {
-        let url_keys = postgres_urls(&local).filter(|url| url.name == name);
-        read_referenced_secret(ctx, namespace, name, url_keys.map(|url| &url.key).collect())
-    });
-    let referenced = futures::future::try_join_all(secret_reads).await?;
-    let (referenced, url_databases): (_, Vec<_>) = referenced.into_iter().flatten().unzip();
+    let secret_reads = referenced_secrets(&local)
+        .into_iter()
+        .map(|name| read_referenced_secret(&secrets, name));
+    let responses = futures::future::try_join_all(secret_reads).await?;
+    let mut facts = SecretFacts::default();
+    for (name, data) in responses.into_iter().flatten() {
+        facts.record(&local, &name, data);
+    }
     let mut store_cas = BTreeMap::new();
     for store in referenced_stores(&local) {
         let secret = names::ca_secret(store);
@@ -252,8 +261,9 @@ pub async fn observe(
         gateway_binding: gateway_binding
             .map(|b| observe_binding(&b, Frontend::Gateway, namespace, name)),
         desk_binding: desk_binding.map(|b| observe_binding(&b, Frontend::Desk, namespace, name)),
-        referenced_secrets: referenced,
-        url_databases: url_databases.concat(),
+        referenced_secrets: facts.keys,
+        url_databases: facts.url_databases,
+        url_locations: facts.url_locations,
         ledger: controller_state
             .backlogs
             .ledger_state(workflow.uid().as_deref()),
@@ -262,6 +272,9 @@ pub async fn observe(
     };
     let contents = Box::pin(read_rules_files(&ctx.client, &observed.workflow)).await?;
     observed.load_rules_files(&contents);
+    observed.neighbors = controller_state
+        .claims
+        .update(&observed.workflow, observed.claims());
     for secret in own_secrets {
         observed.record_secret(&secret);
     }
@@ -324,6 +337,31 @@ pub async fn read_rules_files(
     Ok(contents)
 }
 
+/// Registers what each workflow already erases, before the first reconciliation compares any of them.
+pub(super) fn register_deployed_claims(
+    controller_state: &WorkflowControllerState,
+    references: &ReferenceCaches,
+) {
+    for workflow in references.workflows.state() {
+        let (namespace, name) = (
+            workflow.namespace().unwrap_or_default(),
+            workflow.name_any(),
+        );
+        let owner = Owner {
+            label: labels::WORKFLOW,
+            namespace: &namespace,
+            name: &name,
+        };
+        let cache = &controller_state.ctx.caches.objects;
+        let config_maps: Vec<ConfigMap> = cache.list("ConfigMap", owner).unwrap_or_default();
+        let running = config_maps.iter().find_map(|config_map| {
+            workflow_file::Workflow::from_json(config_map.data.as_ref()?.get(CONFIG_KEY)?).ok()
+        });
+        let claims = Claims::new(&workflow, &Locations::new(), running.as_ref());
+        controller_state.claims.update(&workflow, claims);
+    }
+}
+
 /// Reads [`ObservedState::other_ledgers`] from the keys Secrets, which outlive their workflows.
 fn find_other_ledgers(ctx: &Context, owner: Owner<'_>) -> BTreeMap<String, LedgerRecord> {
     let cache = &ctx.caches.objects;
@@ -372,15 +410,12 @@ fn assess_ownership(
     Ownership::assess(owner, &objects, |kind, name| is_child(workflow, kind, name))
 }
 
-/// Returns the name and key names of a user's Secret, and the databases that its `url_keys` name.
-/// Returns `None` if the operator may not read it.
+/// Returns the name of a user's Secret, and its data if it exists. Returns `None` if the operator may not
+/// read it.
 async fn read_referenced_secret(
-    ctx: &Context,
-    namespace: &str,
+    secrets: &Api<Secret>,
     name: &str,
-    url_keys: Vec<&String>,
-) -> anyhow::Result<Option<((String, SecretKeys), Vec<UrlDatabase>)>> {
-    let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), namespace);
+) -> anyhow::Result<Option<(String, Option<BTreeMap<String, ByteString>>)>> {
     let response = call_api(
         "get a Secret that the workflow references",
         secrets.get(name),
@@ -391,12 +426,7 @@ async fn read_referenced_secret(
         Err(error) if is_forbidden(&error) => return Ok(None),
         Err(error) => return Err(error),
     };
-    let urls = url_keys
-        .into_iter()
-        .filter_map(|key| data.as_ref()?.get(key));
-    let databases = urls.filter_map(|url| UrlDatabase::parse(&url.0)).collect();
-    let keys = data.map(|data| data.into_keys().collect());
-    Ok(Some(((name.to_owned(), keys), databases)))
+    Ok(Some((name.to_owned(), data)))
 }
 
 pub(super) fn has_owner_labels(
@@ -469,6 +499,8 @@ impl ObservedState {
             proxy_secret: None,
             referenced_secrets: BTreeMap::new(),
             url_databases: Vec::new(),
+            url_locations: Locations::new(),
+            neighbors: Neighbors::new(),
             ledger: LedgerState::Unread,
             scaling: None,
         }
@@ -572,6 +604,24 @@ impl ObservedState {
     #[must_use]
     pub fn running_config(&self) -> Option<workflow_file::Workflow> {
         workflow_file::Workflow::from_json(self.running_config_text()?).ok()
+    }
+
+    /// Returns the locations of the targets that this cluster processes.
+    pub(super) fn locations(&self, running: Option<&workflow_file::Workflow>) -> Locations {
+        Locator {
+            workflow: &self.locality().local_part(),
+            stores: &self.stores,
+            urls: &self.url_locations,
+            deployed: running.map(|running| &running.sharing.locations),
+        }
+        .locate_all()
+    }
+
+    #[must_use]
+    pub fn claims(&self) -> Claims {
+        let running = self.running_config();
+        let locations = self.locations(running.as_ref());
+        Claims::new(&self.workflow, &locations, running.as_ref())
     }
 
     /// Returns the number of pods that can accept new requests (gateways and desks), ready or not.

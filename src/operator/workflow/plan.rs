@@ -33,6 +33,7 @@ use super::child_kinds::ChildKind;
 use super::desk;
 use super::ledger_identity;
 use super::observe::ObservedState;
+use super::overlap;
 use super::shared_keys;
 use super::step::Step;
 use super::validate::{ValidatedSpec, validate};
@@ -196,6 +197,7 @@ fn plan_phases(
     if observed.keys.is_some() {
         steps.extend(ledger_identity::plan_record(observed, None));
     }
+    problems.extend(overlap::problem(observed));
     problems.extend(ledger_identity::problem(observed));
     // Last, so that a failover of the store does not hold up the other steps.
     steps.extend(declaration);

@@ -1,15 +1,18 @@
 //! Lists the user-provided Secrets that a `RightsWorkflow` references, and describes their missing
 //! keys. They belong to its targets and to its desk.
 //!
-//! This module does no I/O. Of the Secrets' values, it keeps only the user and database of
-//! PostgreSQL URLs.
+//! This module does no I/O. Of the Secrets' values, it keeps only the hosts and the database of
+//! URLs, and the user of PostgreSQL URLs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use k8s_openapi::ByteString;
+
+use super::claims::locations::{Locations, parse_url};
 use domicile_api::RightsWorkflow;
 use domicile_api::rights_desk::DeskSpec;
 use domicile_api::rights_mail::MailSpec;
-use domicile_api::rights_targets::SecretKeyRef;
+use domicile_api::rights_targets::{SecretKeyRef, files};
 
 /// The maximum number of a Secret's keys listed in a message.
 const MAX_LISTED_KEYS: usize = 10;
@@ -40,19 +43,39 @@ impl UrlDatabase {
     }
 }
 
-/// Returns the Secret keys that hold the URLs of PostgreSQL targets.
-pub(super) fn postgres_urls(workflow: &RightsWorkflow) -> impl Iterator<Item = &SecretKeyRef> {
-    let targets = workflow.spec.targets.iter();
-    targets.filter_map(|target| {
-        Some(
-            &target
-                .postgresql
-                .as_ref()?
-                .url_from
-                .as_ref()?
-                .secret_key_ref,
-        )
-    })
+/// What the operator keeps of the referenced Secrets.
+#[derive(Default)]
+pub(super) struct SecretFacts {
+    pub keys: BTreeMap<String, SecretKeys>,
+    pub url_databases: Vec<UrlDatabase>,
+    pub url_locations: Locations,
+}
+
+impl SecretFacts {
+    /// Records the Secret `name`, whose `data` is `None` if it does not exist.
+    pub(super) fn record(
+        &mut self,
+        workflow: &RightsWorkflow,
+        name: &str,
+        data: Option<BTreeMap<String, ByteString>>,
+    ) {
+        for target in &workflow.spec.targets {
+            let mut credentials = target.credentials().into_iter();
+            let url = credentials.find(|(file, key)| *file == files::URL && key.name == name);
+            let Some(ByteString(url)) = url.and_then(|(_, url)| data.as_ref()?.get(&url.key))
+            else {
+                continue;
+            };
+            if target.postgresql.is_some() {
+                self.url_databases.extend(UrlDatabase::parse(url));
+            }
+            let location = std::str::from_utf8(url).ok().and_then(parse_url);
+            self.url_locations
+                .extend(location.map(|location| (target.name.clone(), location)));
+        }
+        let keys = data.map(|data| data.into_keys().collect());
+        self.keys.insert(name.to_owned(), keys);
+    }
 }
 
 /// Returns the names of the Secrets that the targets, the mail relay, the desk and the portal reference.

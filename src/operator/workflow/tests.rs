@@ -11,6 +11,7 @@ mod fake_cluster;
 mod ledger_identity;
 mod lost_keys;
 mod operations;
+mod overlap;
 mod portal;
 mod residency;
 mod rotation;

@@ -311,6 +311,7 @@ fn resolve_config(
                     .flat_map(|k| k.lost_days.clone())
                     .collect(),
                 ledger_replacement: super::ledger_identity::replacement(observed),
+                sharing: super::overlap::sharing(observed),
                 second_person: spec
                     .desk
                     .iter()

@@ -18,6 +18,7 @@ use domicile::operator::common::metrics::Metrics;
 use domicile::operator::common::references::ReferenceCaches;
 use domicile::operator::common::settings::Settings;
 use domicile::operator::workflow::backlog::BacklogCache;
+use domicile::operator::workflow::claims::registry::ClaimRegistry;
 use domicile::operator::workflow::controller_state::WorkflowControllerState;
 use domicile::shared::encryption::{KeyPair, Keyring};
 use jiff::Timestamp;
@@ -313,6 +314,7 @@ impl OperatorFixture {
         let workflows = WorkflowControllerState {
             ctx: ctx.clone(),
             backlogs: BacklogCache::default(),
+            claims: ClaimRegistry::default(),
             scaling: Arc::default(),
         };
         BackupController::new(Arc::new(references), Arc::new(workflows))

@@ -1,6 +1,6 @@
 //! Tests the omissions of SQL targets and their data maps.
 
-use domicile::connectors::target_check::TargetContext;
+use domicile::connectors::target_check::{TargetChecker, TargetContext};
 use serde_json::json;
 
 use super::sql_fixture::{SqlFixture, summarize};
@@ -82,6 +82,38 @@ async fn target_without_a_map_has_an_empty_map() {
         let findings = fixture.check(context).await;
         let audit_log = findings.iter().find(|f| f.name() == "audit_log").unwrap();
         assert!(audit_log.detail.contains("discover STORE --update FILE"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn foreign_key_between_the_tables_of_two_workflows_blocks_erasures() {
+    let schema = "CREATE TABLE users (id int PRIMARY KEY); CREATE TABLE staff (id int PRIMARY KEY); CREATE TABLE vendor (id int PRIMARY KEY);
+        CREATE TABLE ticket (id int PRIMARY KEY, user_id int REFERENCES users (id) ON DELETE CASCADE,
+            staff_id int REFERENCES staff (id) ON DELETE SET NULL)";
+    for fixture in SqlFixture::both(schema).await {
+        for (own, other, is_blocked) in [
+            ("users", "ticket", true),
+            ("ticket", "users", true),
+            ("users", "staff", true),
+            ("users", "vendor", false),
+        ] {
+            let (target, _) =
+                fixture.target(&format!("erase: [{{table: {own}, where: {{id: userId}}}}]"));
+            let context = TargetContext {
+                target: &target,
+                resolution: None,
+                all_targets: &[],
+            };
+            let mut checker = TargetChecker::default();
+            checker.neighbor_tables.insert(other.to_owned());
+            let connector = fixture.connector(&target);
+            let findings = checker.check(&*connector, context, None).await.unwrap();
+            let finding = findings
+                .iter()
+                .find(|f| f.name() == "cascade between workflows");
+            assert_eq!(finding.is_some(), is_blocked, "{own} {other}");
+            assert!(finding.is_none_or(|f| f.blocks_erasure && !f.matches_acceptance(f.name())));
+        }
     }
 }
 

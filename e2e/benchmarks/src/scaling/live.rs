@@ -65,7 +65,9 @@ async fn measure_in(scope: &TestNamespace, runs: usize, burst: usize) -> Result<
     let names: Vec<String> = (0..PARALLEL_WORKFLOWS.min(runs.max(1)))
         .map(|n| format!("w{n}"))
         .collect();
-    let gateways = try_join_all(names.iter().map(|name| create_workflow(scope, name))).await?;
+    let workflows = names.iter().enumerate();
+    let workflows = workflows.map(|(n, name)| create_workflow(scope, name, n == 0));
+    let gateways = try_join_all(workflows).await?;
     let mut metrics = Vec::new();
     for (metric_name, trigger) in [
         ("react/pushed", Trigger::Notification),
@@ -93,13 +95,23 @@ async fn measure_in(scope: &TestNamespace, runs: usize, burst: usize) -> Result<
     Ok(metrics)
 }
 
-async fn create_workflow(scope: &TestNamespace, name: &str) -> Result<GatewayEndpoint> {
+/// Only one workflow may erase the data subjects, so each of the others has Redis keys of its own.
+async fn create_workflow(
+    scope: &TestNamespace,
+    name: &str,
+    has_subjects: bool,
+) -> Result<GatewayEndpoint> {
     let mut workflow = subjects::workflow_manifest(&scope.namespace, STORE, POLICY, REGION);
     workflow["metadata"]["name"] = json!(name);
     workflow["spec"]["gateway"]["replicas"] = json!({ "min": 1, "max": 1 });
     workflow["spec"]["workers"]["pools"][0] = json!({ "region": REGION, "min": 0, "max": 8 });
     workflow["spec"]["targets"][1]["redis"]["keys"] =
         json!(["session:{customerId}:web", "session:{customerId}:app"]);
+    if !has_subjects {
+        let mut target = subjects::sessions_target(REGION);
+        target["redis"]["keys"] = json!([format!("{name}:{{customerId}}")]);
+        workflow["spec"]["targets"] = json!([target]);
+    }
     scope.apply(&workflow).await?;
     wait_for_workflow_condition(scope, name, "Ready", "True").await?;
     // A worker runs until it has checked the rules.

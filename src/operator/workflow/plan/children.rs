@@ -18,7 +18,7 @@ use crate::workflow::child_kinds::ChildKind;
 use crate::workflow::observe::ObservedState;
 use crate::workflow::step::{ObjectKind, Step};
 use crate::workflow::validate::ValidatedSpec;
-use crate::workflow::{desk, portal};
+use crate::workflow::{desk, overlap, portal};
 use domicile_api::labels;
 use domicile_api::names::rights as names;
 
@@ -62,10 +62,9 @@ pub(super) fn ensure_children(
     let Some(ca_bundle) = ca else {
         return;
     };
-    // Keep the existing configuration while the spec cannot be resolved.
     let config = match &validated.config {
         Some(config) => config.to_json().ok(),
-        None => observed.running_config_text().map(str::to_owned),
+        None => keep_running_config(observed),
     };
     let (ledger, mut local) = (observed.ledger_store(), observed.locality().local_part());
     if desk::issuer_problem(workflow, settings).is_some()
@@ -120,6 +119,19 @@ pub(super) fn ensure_children(
     if input.config.is_some() {
         delete_obsolete(observed, validated, &desired, spared_pods, steps);
     }
+}
+
+/// Returns the configuration for a spec that cannot be resolved: the existing one, with the current reasons
+/// to suspend its erasures.
+fn keep_running_config(observed: &ObservedState) -> Option<String> {
+    let updated = observed.running_config().and_then(|running| {
+        let mut config = running.clone();
+        let sharing = overlap::sharing(observed);
+        config.sharing.overlap = sharing.overlap;
+        config.sharing.neighbor_tables = sharing.neighbor_tables;
+        (config != running).then(|| config.to_json().ok())?
+    });
+    updated.or_else(|| observed.running_config_text().map(str::to_owned))
 }
 
 fn plan_proxy_secret(observed: &ObservedState, settings: &Settings) -> Option<Step> {

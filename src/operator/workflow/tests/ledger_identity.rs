@@ -1,5 +1,7 @@
 //! Tests that legal holds are not lost together with a workflow or its ledger.
 
+use std::sync::Arc;
+
 use kube::ResourceExt;
 
 use super::fake_cluster::FakeCluster;
@@ -115,7 +117,7 @@ fn returning_from_another_ledger_that_has_data_needs_a_confirmation_too() {
 }
 
 #[test]
-fn workflow_for_the_same_data_suspends_erasures_once_it_has_holds_or_is_deleted() {
+fn workflow_suspends_erasures_once_another_gives_up_held_data_or_is_deleted() {
     let [mut old, mut renamed] = [1, 1].map(cluster_with_requests);
     initialize_ledger_store(&mut old, "1");
     initialize_ledger_store(&mut renamed, "1");
@@ -140,10 +142,14 @@ fn workflow_for_the_same_data_suspends_erasures_once_it_has_holds_or_is_deleted(
 
     let placed_at = Some(jiff::Timestamp::UNIX_EPOCH);
     (old.ledger.last_hold_at, old.ledger.last_active_hold_at) = (placed_at, placed_at);
+    assert!(!is_suspended(&mut renamed, &mut old, ""));
+    let targets = old.observed.workflow.spec.targets.clone();
+    old.update_workflow(|w| drop(w.spec.targets.remove(0)));
     let suspended = ["true", "old", ""].map(|c| is_suspended(&mut renamed, &mut old, c));
     assert_eq!(suspended, [true, false, false]);
     assert_eq!(workflow_config(&renamed).ledger_replacement, None);
 
+    old.update_workflow(|w| w.spec.targets = targets);
     old.delete_workflow();
     let deleted_at = old
         .observed
@@ -153,6 +159,10 @@ fn workflow_for_the_same_data_suspends_erasures_once_it_has_holds_or_is_deleted(
         .clone()
         .unwrap()
         .0;
+    let key = ("ns".to_owned(), "old".to_owned());
+    renamed.observed.neighbors.insert(key, Arc::default());
+    assert!(!is_suspended(&mut renamed, &mut old, ""));
+    renamed.observed.neighbors.clear();
     let suspended =
         ["old", &format!("old@{deleted_at}")].map(|c| is_suspended(&mut renamed, &mut old, c));
     assert_eq!(suspended, [true, false]);

@@ -1,0 +1,223 @@
+//! Tests that two workflows never erase the same data while either could acknowledge a legal hold.
+
+use std::sync::Arc;
+
+use serde_json::{Value, from_value, json};
+
+use super::super::claims::locations::parse_url;
+use super::super::claims::registry::ClaimRegistry;
+use super::fake_cluster::FakeCluster;
+use super::{sample_cluster, settled_cluster, workflow_config};
+use domicile_api::conditions::{READY, reasons};
+use domicile_requests::workflow_file::Overlap;
+
+/// Reconciles the workflows in turn, as `w0`, `w1` and so on, and returns their overlaps.
+fn reconcile<const N: usize>(mut clusters: [&mut FakeCluster; N]) -> [Option<Overlap>; N] {
+    let registry = ClaimRegistry::default();
+    let register = |number: usize, cluster: &mut FakeCluster| {
+        let mut workflow = (*cluster.observed.workflow).clone();
+        workflow.metadata.name = Some(format!("w{number}"));
+        cluster.observed.neighbors = registry.update(&workflow, cluster.observed.claims());
+    };
+    for round in 0..4 {
+        for (number, cluster) in clusters.iter_mut().enumerate() {
+            register(number, cluster);
+            if round > 0 {
+                cluster.settle();
+            }
+        }
+    }
+    clusters.map(|cluster| workflow_config(cluster).sharing.overlap)
+}
+
+fn set_targets(cluster: &mut FakeCluster, targets: Value) {
+    cluster.update_workflow(|workflow| workflow.spec.targets = from_value(targets).unwrap());
+}
+
+fn store_target(table: &str, only: Option<&str>) -> Value {
+    let mut rule = json!({"table": table, "where": {"id": "id"}});
+    if let Some(tenant) = only {
+        rule["only"] = json!({"tenant": tenant});
+    }
+    json!({"name": "a", "type": "PostgreSQL", "postgresql": {"storeRef": {"name": "main"}, "erase": [rule]}})
+}
+
+/// Returns a new workflow with one target. `place` is a URL or a tenant, and `data` a table or a key pattern.
+fn workflow_for((place, data): (&str, &str)) -> FakeCluster {
+    let mut cluster = sample_cluster();
+    let url_from = json!({"secretKeyRef": {"name": "sessions", "key": "address"}});
+    let sql = json!({"urlFrom": url_from, "erase": [{"table": data, "where": {"id": "id"}}]});
+    let mut target = match place.split_once(':').map(|(scheme, _)| scheme) {
+        None => store_target(data, Some(place).filter(|tenant| !tenant.is_empty())),
+        Some("postgresql") => json!({"type": "PostgreSQL", "postgresql": sql}),
+        Some("mysql") => json!({"type": "MySQL", "mysql": sql}),
+        Some(_) => json!({"type": "Redis", "redis": {"urlFrom": url_from, "keys": [data]}}),
+    };
+    if let Some(location) = parse_url(place) {
+        (target["name"], target["region"]) = (json!("b"), json!("us-west"));
+        cluster.observed.url_locations.insert("b".into(), location);
+    }
+    set_targets(&mut cluster, json!([target]));
+    cluster
+}
+
+#[test]
+fn second_workflow_is_suspended_from_its_start_if_it_erases_the_same_data() {
+    let in_store = ("", "customer");
+    let postgresql = ("postgresql://a:b@db.example/shop", "customer");
+    let mysql = ("mysql://a:b@db/shop", "customer");
+    let redis = ("redis://cache", "session:{id}:*");
+    for (first, second, is_same) in [
+        (in_store, ("", "public.customer"), true),
+        (in_store, ("", "*.customer"), true),
+        (in_store, ("", "staff"), false),
+        (in_store, ("eu", "customer"), true),
+        (("us", "customer"), ("eu", "customer"), false),
+        (in_store, ("postgresql://a@main-rw/app", "customer"), true),
+        (
+            in_store,
+            (
+                "postgresql://a@main-2.ns.svc.cluster.local:5432/app",
+                "customer",
+            ),
+            true,
+        ),
+        (
+            in_store,
+            ("postgresql://a@main-rw.other/app", "customer"),
+            false,
+        ),
+        (
+            postgresql,
+            (
+                "postgresql://c:d@DB.example:5432/shop?sslmode=require",
+                "customer",
+            ),
+            true,
+        ),
+        (
+            postgresql,
+            ("postgresql://a:b@db.example/billing", "customer"),
+            false,
+        ),
+        (
+            postgresql,
+            ("postgresql://a:b@eu.example/shop", "customer"),
+            false,
+        ),
+        (mysql, ("mysql://a:b@db/billing", "shop.customer"), true),
+        (mysql, ("mysql://a:b@db/billing", "customer"), false),
+        (
+            redis,
+            ("redis://cache.ns.svc:6379/0", "session:{id}:web"),
+            true,
+        ),
+        (redis, ("redis://cache", "cart:{id}"), false),
+    ] {
+        let context = format!("{first:?} {second:?}");
+        let [mut first, mut second] = [first, second].map(workflow_for);
+        first.settle();
+        assert_eq!(
+            reconcile([&mut second, &mut first]),
+            [is_same.then_some(Overlap::Added), None],
+            "{context}"
+        );
+        assert_eq!(first.condition(READY).0, "True", "{context}");
+        let config = workflow_config(&second);
+        assert_eq!([config.lacks_holds(), config.refuses_holds()], [is_same; 2]);
+        assert_eq!(
+            second.condition(READY).1 == reasons::WORKFLOWS_OVERLAP,
+            is_same
+        );
+        assert!(second.has_frontends());
+    }
+}
+
+#[test]
+fn workflow_in_another_namespace_overlaps_but_learns_no_table_names() {
+    let url = "postgresql://a@main-rw.ns.svc/app";
+    for (table, expected) in [("customer", Some(Overlap::Added)), ("staff", None)] {
+        let (mut first, mut second) = (settled_cluster(), workflow_for((url, table)));
+        Arc::make_mut(&mut second.observed.workflow)
+            .metadata
+            .namespace = Some("other".into());
+        assert_eq!(reconcile([&mut first, &mut second]), [None, expected]);
+        assert!(workflow_config(&second).sharing.neighbor_tables.is_empty());
+    }
+}
+
+#[test]
+fn edit_that_adds_an_overlap_suspends_only_the_edited_workflow_until_it_is_reverted() {
+    let [mut older, mut newer] = [("", "staff"), ("", "customer")].map(workflow_for);
+    assert_eq!(reconcile([&mut older, &mut newer]), [None, None]);
+    assert_eq!(
+        json!(workflow_config(&older).sharing.neighbor_tables),
+        json!({"a": ["public.customer"]})
+    );
+    for (table, expected) in [("customer", Some(Overlap::Added)), ("staff", None)] {
+        set_targets(&mut older, json!([store_target(table, None)]));
+        assert_eq!(reconcile([&mut older, &mut newer]), [expected, None]);
+    }
+}
+
+#[test]
+fn new_url_adds_an_overlap_like_a_new_rule() {
+    let [eu, us] = ["postgresql://a@eu/shop", "postgresql://a@us/shop"];
+    let [mut first, mut second] = [(eu, "customer"), (us, "customer")].map(workflow_for);
+    assert_eq!(reconcile([&mut first, &mut second]), [None, None]);
+    first.observed.url_locations = second.observed.url_locations.clone();
+    assert_eq!(
+        reconcile([&mut first, &mut second]),
+        [Some(Overlap::Added), None]
+    );
+
+    second.observed.url_locations.clear();
+    assert_eq!(
+        reconcile([&mut first, &mut second]),
+        [Some(Overlap::Added), None]
+    );
+}
+
+#[test]
+fn workflows_that_already_overlap_both_stop_even_if_one_is_invalid() {
+    let (mut first, mut second) = (settled_cluster(), settled_cluster());
+    let policy = second.observed.policy.take();
+    assert_eq!(
+        reconcile([&mut first, &mut second]),
+        [Some(Overlap::OneSided), None]
+    );
+    assert!(workflow_config(&first).refuses_holds());
+
+    second.observed.policy = policy;
+    second.update_workflow(|workflow| workflow.spec.targets[1].region = Some("eu-central".into()));
+    assert_eq!(
+        reconcile([&mut first, &mut second]),
+        [Some(Overlap::Mutual); 2]
+    );
+    assert!(!workflow_config(&first).refuses_holds());
+
+    set_targets(&mut second, json!([store_target("staff", None)]));
+    assert_eq!(reconcile([&mut first, &mut second]), [None, None]);
+}
+
+#[test]
+fn registry_ignores_an_outdated_spec_and_reports_the_affected_workflows() {
+    let (registry, cluster) = (ClaimRegistry::default(), settled_cluster());
+    let [mut first, mut second] = [(); 2].map(|()| (*cluster.observed.workflow).clone());
+    second.metadata.name = Some("second".into());
+    registry.update(&first, cluster.observed.claims());
+    first.metadata.generation = Some(0);
+    registry.update(
+        &first,
+        workflow_for(("redis://other", "a:{id}")).observed.claims(),
+    );
+    assert_eq!(registry.update(&second, cluster.observed.claims()).len(), 1);
+    assert_eq!(
+        json!(registry.take_affected()),
+        json!([["ns", "consumers"]])
+    );
+
+    registry.update(&second, cluster.observed.claims());
+    registry.remove(&("ns".into(), "consumers".into()));
+    assert_eq!(json!(registry.take_affected()), json!([["ns", "second"]]));
+}
