@@ -463,7 +463,7 @@ pub fn describe_blocker(target: Option<&str>, reason: &str, detail: Option<&str>
             CONTACT_WORKFLOW_ADMIN,
         ),
         "holds-missing" => (
-            format!("deletions in {target} are paused because legal holds may be missing"),
+            format!("deletions in {target} are paused because legal holds may be missing, or a rule is invalid"),
             CONTACT_WORKFLOW_ADMIN,
         ),
         "hold-incomplete" => (

@@ -74,6 +74,10 @@ pub struct Workflow {
     pub ledger_replacement: Option<LedgerReplacement>,
     #[serde(default)]
     pub sharing: DataSharing,
+    /// Whether a rule's `clearColumns` or `only` is empty in the spec. An earlier release deployed such a rule
+    /// without the field, so the rules in this file may erase too much.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_invalid_rule: bool,
     /// Request kinds that a different user must approve when staff submit them
     /// (`spec.desk.secondPerson`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -274,10 +278,12 @@ impl Workflow {
             .collect()
     }
 
-    /// Returns whether erasures are suspended, because the ledger may lack legal holds.
+    /// Returns whether erasures are suspended, because the ledger may lack legal holds or a rule is invalid.
     #[must_use]
-    pub fn lacks_holds(&self) -> bool {
-        self.ledger_replacement.is_some_and(|r| !r.accepted) || self.sharing.overlap.is_some()
+    pub fn suspends_erasures(&self) -> bool {
+        self.has_invalid_rule
+            || self.ledger_replacement.is_some_and(|r| !r.accepted)
+            || self.sharing.overlap.is_some()
     }
 
     /// Returns whether another workflow could erase the data that a new legal hold covers.

@@ -53,9 +53,9 @@ impl HeldSubjects {
         target: &str,
         digest: Option<String>,
     ) -> Result<(), TargetError> {
-        if workflow.lacks_holds() {
+        if workflow.suspends_erasures() {
             return Err(blocked(
-                "the ledger lacks legal holds that may apply: see the Ready condition",
+                "the ledger lacks legal holds that may apply, or a rule is invalid: see the Ready condition",
             ));
         }
         let Some(digest) = digest else {

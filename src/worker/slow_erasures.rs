@@ -93,7 +93,7 @@ pub async fn abandon_on_new_hold(
             .await;
         // One error may be a failover of the ledger. More may be a hold that cannot be decrypted.
         let had_failed = std::mem::replace(&mut has_failed, held.is_err());
-        if workflow.borrow().lacks_holds()
+        if workflow.borrow().suspends_erasures()
             || held.map_or(had_failed, |held| {
                 held != known && held.iter().any(|subject| !known.contains(subject))
             })

@@ -62,7 +62,7 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $
 BEGIN
     IF ledger.are_holds_missing() THEN
         RETURN jsonb_build_object('reason', 'holds-missing', 'detail',
-            'erasures are suspended because the ledger lacks legal holds that may apply; see the workflow''s Ready condition in each cluster');
+            'erasures are suspended because the ledger lacks legal holds that may apply, or a rule is invalid; see the workflow''s Ready condition in each cluster');
     ELSIF ledger.has_unmatchable_hold(target_name) THEN
         RETURN jsonb_build_object('reason', 'hold-key-lost', 'detail',
             'erasures are suspended because a key of a legal hold was lost; if this lasts for more than five minutes, '

@@ -136,10 +136,10 @@ impl Ledger {
             .collect())
     }
 
-    /// Suspends or resumes erasures and manual deletion tasks in all clusters, according to [`Workflow::lacks_holds`].
+    /// Suspends or resumes erasures and manual deletion tasks in all clusters, according to [`Workflow::suspends_erasures`].
     pub async fn report_missing_holds(&self, workflow: &Workflow) -> Result<(), LedgerError> {
         self.pool
-            .query(&MISSING_HOLDS_QUERY, &[&workflow.lacks_holds()])
+            .query(&MISSING_HOLDS_QUERY, &[&workflow.suspends_erasures()])
             .await?;
         Ok(())
     }

@@ -12,6 +12,7 @@ use super::rules_file::{self, digest};
 use crate::common::effective_policy::Problem;
 use domicile_api::RightsWorkflow;
 use domicile_api::conditions::reasons;
+use domicile_api::rights_targets::empty_fields::EMPTY_FIELD_MESSAGE;
 use domicile_api::rights_targets::{ConfigMapKeyRef, RulesFileStatus, RulesSource, Target};
 use domicile_requests::workflow_file::Workflow;
 
@@ -27,6 +28,8 @@ pub struct RulesFiles {
     pub behind: i64,
     /// The problems of targets that have no valid rules.
     pub unusable: Vec<Problem>,
+    /// See [`Workflow::has_invalid_rule`].
+    pub has_invalid_rule: bool,
 }
 
 /// Includes the database, because the same rules could erase other people in another one.
@@ -140,12 +143,19 @@ pub fn resolve(
                         .cloned(),
                 );
                 files.behind += i64::from(unchanged.is_none());
+                // Unless the deployed rules come from another file, they may be this one's.
+                let may_be_deployed = unchanged.is_some() || last_valid.is_none();
+                files.has_invalid_rule |= may_be_deployed && message.contains(EMPTY_FIELD_MESSAGE)
+                    || running.is_some_and(|running| running.has_invalid_rule);
+                let effect = match files.has_invalid_rule {
+                    true => "Erasures are suspended until the file is valid",
+                    false => "The last valid rules stay in force",
+                };
                 match last_valid {
                     Some(last) => {
-                        files.outdated.push(Problem::new(
-                            reason,
-                            format!("{message}. The last valid rules stay in force"),
-                        ));
+                        files
+                            .outdated
+                            .push(Problem::new(reason, format!("{message}. {effect}")));
                         *target = last;
                     }
                     None => files.unusable.push(Problem::new(reason, message)),

@@ -114,6 +114,15 @@ pub(super) fn check_last_applied(workflow: &RightsWorkflow) -> Vec<Problem> {
     problems
 }
 
+/// Returns whether an inline rule has an empty `clearColumns` or `only`.
+pub(super) fn has_empty_field(workflow: &RightsWorkflow) -> bool {
+    let targets = workflow.spec.targets.iter();
+    let mut rules = targets
+        .filter_map(SqlRules::from_target)
+        .flat_map(|sql| sql.erase);
+    rules.any(TableErasure::has_empty_field) || !check_last_applied(workflow).is_empty()
+}
+
 /// Returns the first problem of each rule and data map entry of one target.
 pub(super) fn check_sql_rules(spec: &RightsWorkflowSpec, target: &Target) -> Vec<Violation> {
     let mut violations = Vec::new();

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use super::observe::ObservedState;
 use super::referenced_secrets::UrlDatabase;
-use super::rule_checks::check_rules;
+use super::rule_checks::{check_last_applied, check_rules, has_empty_field};
 use super::store_copies::{derived_lookup, resolve_copies};
 use super::store_residency;
 use crate::common::effective_policy::{PolicyUsage, Problem};
@@ -209,7 +209,11 @@ fn resolve_config(
     let mut problems = observed.locality().problems(&observed.clusters.local);
     problems.extend(observed.rules_files.unusable.clone());
     problems.extend(check_rules(spec));
-    problems.extend(super::rule_checks::check_last_applied(workflow));
+    problems.extend(check_last_applied(workflow));
+    if has_empty_field(workflow) {
+        let message = "erasures are suspended until the workflow is valid";
+        problems.push(Problem::new(reasons::INVALID, message.to_owned()));
+    }
     let ledger = &spec.ledger_ref.name;
     let entry = |access: &mut BTreeMap<String, RightsAccess>, store: &str| {
         let initial = RightsAccess {
@@ -312,6 +316,7 @@ fn resolve_config(
                     .collect(),
                 ledger_replacement: super::ledger_identity::replacement(observed),
                 sharing: super::overlap::sharing(observed),
+                has_invalid_rule: observed.rules_files.has_invalid_rule,
                 second_person: spec
                     .desk
                     .iter()

@@ -16,6 +16,7 @@ use crate::common::settings::Settings;
 use crate::workflow::build::{self, deployments};
 use crate::workflow::child_kinds::ChildKind;
 use crate::workflow::observe::ObservedState;
+use crate::workflow::rule_checks::has_empty_field;
 use crate::workflow::step::{ObjectKind, Step};
 use crate::workflow::validate::ValidatedSpec;
 use crate::workflow::{desk, overlap, portal};
@@ -129,6 +130,8 @@ fn keep_running_config(observed: &ObservedState) -> Option<String> {
         let sharing = overlap::sharing(observed);
         config.sharing.overlap = sharing.overlap;
         config.sharing.neighbor_tables = sharing.neighbor_tables;
+        config.has_invalid_rule |=
+            observed.rules_files.has_invalid_rule || has_empty_field(&observed.workflow);
         (config != running).then(|| config.to_json().ok())?
     });
     updated.or_else(|| observed.running_config_text().map(str::to_owned))

@@ -131,7 +131,7 @@ fn workflow_suspends_erasures_once_another_gives_up_held_data_or_is_deleted() {
                 .insert(labels::ACCEPT_LOST_LEDGER.into(), confirmation.into());
         });
         renamed.settle();
-        let is_suspended = workflow_config(renamed).lacks_holds();
+        let is_suspended = workflow_config(renamed).suspends_erasures();
         assert_eq!(
             renamed.condition(READY).1 == reasons::LEDGER_REPLACED,
             is_suspended

@@ -124,7 +124,10 @@ fn second_workflow_is_suspended_from_its_start_if_it_erases_the_same_data() {
         );
         assert_eq!(first.condition(READY).0, "True", "{context}");
         let config = workflow_config(&second);
-        assert_eq!([config.lacks_holds(), config.refuses_holds()], [is_same; 2]);
+        assert_eq!(
+            [config.suspends_erasures(), config.refuses_holds()],
+            [is_same; 2]
+        );
         assert_eq!(
             second.condition(READY).1 == reasons::WORKFLOWS_OVERLAP,
             is_same

@@ -6,7 +6,7 @@ use super::super::child_kinds::ChildKind;
 use super::super::observe::CONFIG_KEY;
 use super::super::rules_file::digest;
 use super::fake_cluster::FakeCluster;
-use super::settled_cluster;
+use super::{settled_cluster, workflow_config};
 use domicile_api::conditions::{READY, reasons};
 use domicile_api::rights_targets::RulesFile;
 
@@ -157,6 +157,38 @@ fn inline_rule_with_an_empty_field_loads_and_is_rejected() {
                     .contains("\"kept\"")
             );
         }
+    }
+}
+
+#[test]
+fn deployed_inline_rule_with_an_empty_field_erases_nothing_until_it_is_corrected() {
+    let mut cluster = settled_cluster();
+    let spec = json!(cluster.observed.workflow.spec);
+    for (columns, is_suspended) in [(json!([]), true), (json!(["name"]), false)] {
+        let mut spec = spec.clone();
+        spec["targets"][0]["postgresql"]["erase"][0]["clearColumns"] = columns;
+        cluster.update_workflow(|workflow| workflow.spec = serde_json::from_value(spec).unwrap());
+        cluster.settle();
+        assert_eq!(workflow_config(&cluster).suspends_erasures(), is_suspended);
+        assert_eq!(
+            cluster.condition(READY).2.contains("suspended"),
+            is_suspended
+        );
+        assert!(cluster.has_frontends());
+    }
+}
+
+#[test]
+fn deployed_file_with_an_empty_field_erases_nothing_until_a_valid_file_replaces_it() {
+    let mut cluster = settled_cluster();
+    apply(&mut cluster, VALID);
+    // An earlier release deployed the same rules for this file.
+    let empty = VALID.replace("}}", "}, clearColumns: []}");
+    cluster.update_workflow(|w| w.status.as_mut().unwrap().rules_files[0].sha256 = digest(&empty));
+    for (content, is_suspended) in [(&*empty, true), ("erase: [", true), (VALID, false)] {
+        let (_, message) = apply(&mut cluster, content);
+        assert_eq!(workflow_config(&cluster).suspends_erasures(), is_suspended);
+        assert_eq!(message.contains("suspended"), is_suspended, "{message}");
     }
 }
 
