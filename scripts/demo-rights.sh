@@ -23,10 +23,7 @@ say "customers, orders, sessions: $(left 1 $people)"
 say
 say "\$ kubectl wait --for=condition=Ready rwf/consumers -n records"
 kubectl wait --for=condition=Ready rwf/consumers --namespace records --timeout=300s
-# One worker runs until it has checked the rules.
 workers=deployment/consumers-rights-worker-us-west
-kubectl wait --for=jsonpath='{.spec.replicas}'=0 "$workers" --namespace records --timeout=180s >/dev/null
-say "There are no open requests, so the worker pool is scaled to zero (min: 0 in spec.workers.pools)."
 # Waits until a worker is ready.
 await_worker() {
   local changes ready='' watch
@@ -97,6 +94,12 @@ kept() {
   [[ -z $photos ]] || printf ', %d photos' "$(bucket GET '?list-type=2' | grep -o '<Key>' | wc -l)"
   [[ -z $search ]] || printf ', %d documents' "$(index GET /customers/_count | sed 's/^{"count":\([0-9]*\).*/\1/')"
 }
+
+# The check passes only now that the stream, the bucket and the index exist. One worker runs until then.
+say "\$ kubectl wait --for=condition=TargetsReady rwf/consumers -n records"
+kubectl wait --for=condition=TargetsReady rwf/consumers --namespace records --timeout=600s
+kubectl wait --for=jsonpath='{.spec.replicas}'=0 "$workers" --namespace records --timeout=180s >/dev/null
+say "There are no open requests, so the worker pool is scaled to zero (min: 0 in spec.workers.pools)."
 
 # The demo also counts the open requests.
 grant_role front-desk domicile-casework

@@ -5,6 +5,7 @@
 //! - [`domicile_rules::scaling`]: computes the desired worker counts, without I/O
 //! - [`share`]: divides the backlog among Kubernetes clusters
 //! - [`pools`]: observes the worker Deployments
+//! - [`rule_checks`]: starts workers to check the rules
 //! - [`scale`]: protects busy workers and writes the replica count
 //! - [`state`]: caches the latest decisions for conditions, status and metrics
 //! - [`reasons`]: explains a decision
@@ -18,6 +19,7 @@
 pub mod ledger_client;
 pub mod pools;
 pub mod reasons;
+pub mod rule_checks;
 pub mod scale;
 pub mod share;
 pub mod state;
@@ -33,6 +35,7 @@ use tokio::task::AbortHandle;
 
 use self::ledger_client::LedgerClient;
 use self::pools::ObservedPool;
+use self::rule_checks::RuleCheckSchedule;
 use self::scale::ScaleOutcome;
 use self::state::{PoolScalingState, WorkflowScalingState};
 use crate::common::metadata::is_paused;
@@ -114,6 +117,7 @@ pub async fn run(
                     started_at: Instant::now(),
                     ledger: LedgerClient::default(),
                     autoscaler: Autoscaler::default(),
+                    rule_checks: RuleCheckSchedule::default(),
                     startup_time: StartupTimeEstimator::default(),
                     pending_scale_ups: HashMap::new(),
                     last_recommended: HashMap::new(),
@@ -138,6 +142,7 @@ struct WorkflowScaler {
     started_at: Instant,
     ledger: LedgerClient,
     autoscaler: Autoscaler,
+    rule_checks: RuleCheckSchedule,
     startup_time: StartupTimeEstimator,
     /// The start time and the desired worker count of each unfinished scale-up, by region.
     pending_scale_ups: HashMap<String, (Instant, u32)>,
@@ -244,7 +249,8 @@ impl WorkflowScaler {
             .summary()
             .and_then(|summary| summary.omission_regions.as_ref());
         let mut adjusted = pools::keep_workers_for_omissions(&observed, omission_regions);
-        pools::keep_workers_for_rule_checks(workflow, &mut adjusted);
+        self.rule_checks
+            .keep_workers(workflow, &mut adjusted, Instant::now());
         let inputs = observed.iter().zip(&adjusted).map(|(observed, pool)| {
             let mut pool = pool.clone();
             if recommend_only || observed.external_manager.is_some() {

@@ -122,11 +122,10 @@ pub fn collect_issues(observed: &ObservedState) -> Vec<TargetIssue> {
             without_credentials.contains(target)
                 || issues.any(|f| f.target == target && f.detail == detail)
         };
-        // Without a worker, the finding is not rechecked until a request arrives.
         let staleness_note = match observed.pods.iter().any(is_worker) {
             true => "",
             false => {
-                " (last known result, because no worker is running; the check is repeated when a privacy request starts one)"
+                " (last known result, because no worker is running; the check is repeated within an hour, or when a privacy request starts one)"
             }
         };
         let found = coverage::findings(observed, Severity::Blocking);

@@ -10,7 +10,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::ResourceExt;
 
 use domicile_api::RightsWorkflow;
-use domicile_api::conditions::{TARGETS_READY, reasons};
 use domicile_api::names::OPERATOR_FIELD_MANAGER;
 use domicile_api::names::rights as names;
 use domicile_rules::scaling::PoolState;
@@ -89,16 +88,6 @@ pub fn keep_workers_for_omissions(
         }
     }
     pools
-}
-
-/// Gives each pool a minimum of one worker until workers have checked the workflow's current rules.
-pub fn keep_workers_for_rule_checks(workflow: &RightsWorkflow, pools: &mut [PoolState]) {
-    let mut reported = workflow.status.iter().flat_map(|status| &status.conditions);
-    if reported.any(|c| c.type_ == TARGETS_READY && c.reason == reasons::RULES_UNCHECKED) {
-        for pool in pools {
-            pool.min = pool.min.max(1);
-        }
-    }
 }
 
 /// Returns the replica count in a Deployment's spec.

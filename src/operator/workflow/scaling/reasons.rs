@@ -23,7 +23,7 @@ pub fn explain(reason: &ScalingReason) -> String {
         ScalingReason::Backlog(driver) => format!("because {}", describe_driver(driver)),
         ScalingReason::PoolLimit(driver) => format!("bounded by the pool's min or max ({})", describe_driver(driver)),
         ScalingReason::Stabilizing => "because the pool scales down no further than its recent peak demand".to_owned(),
-        ScalingReason::WatchingBlockers => "because a worker must check new rules, or the unaccepted omissions that are blocking requests".to_owned(),
+        ScalingReason::WatchingBlockers => "because a worker must check the rules, or the unaccepted omissions that are blocking requests".to_owned(),
         ScalingReason::Busy => "because that many workers are busy".to_owned(),
         ScalingReason::AfterFailover(driver) => format!(
             "scaling up gradually after a failover of the ledger ({})",

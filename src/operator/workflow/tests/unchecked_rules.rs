@@ -1,16 +1,22 @@
 //! Tests the conditions of a workflow whose current rules no worker has checked.
 
-use super::super::scaling::pools::keep_workers_for_rule_checks;
+use std::time::{Duration, Instant};
+
+use super::super::scaling::rule_checks::RuleCheckSchedule;
 use super::fake_cluster::FakeCluster;
 use super::{sample_cluster, settled_cluster};
 use domicile_api::conditions::{READY, RULES_COMPLETE, TARGETS_READY, reasons};
-use domicile_requests::model::{Finding, Severity};
+use domicile_requests::model::{Finding, PENDING_GRANT, Severity};
 use domicile_rules::scaling::PoolState;
 use serde_json::{from_value, json};
 
 fn min_workers(cluster: &FakeCluster) -> u32 {
     let mut pools = [PoolState::default()];
-    keep_workers_for_rule_checks(&cluster.observed.workflow, &mut pools);
+    RuleCheckSchedule::default().keep_workers(
+        &cluster.observed.workflow,
+        &mut pools,
+        Instant::now(),
+    );
     pools[0].min
 }
 
@@ -55,6 +61,36 @@ fn check_of_earlier_rules_does_not_count_even_before_the_config_map_changes() {
     change_rules(&mut cluster);
     cluster.write_status(&cluster.plan());
     assert_eq!(cluster.condition(TARGETS_READY).0, "Unknown");
+}
+
+#[test]
+fn failed_check_is_repeated_with_growing_pauses_until_it_passes() {
+    const STARTUP_SECONDS: u64 = 200;
+    let mut cluster = settled_cluster();
+    let finding = Finding::new(Severity::Blocking, PENDING_GRANT);
+    cluster.ledger.findings.insert(("accounts".into(), finding));
+    cluster.settle();
+    let (mut schedule, start) = (RuleCheckSchedule::default(), Instant::now());
+    let mut changes = vec![0];
+    for second in 0..1000 {
+        let is_scaled_up = changes.len() % 2 == 1;
+        let mut pools = [PoolState {
+            ready: u32::from(
+                is_scaled_up && second >= changes[changes.len() - 1] + STARTUP_SECONDS,
+            ),
+            ..PoolState::default()
+        }];
+        let now = start + Duration::from_secs(second);
+        schedule.keep_workers(&cluster.observed.workflow, &mut pools, now);
+        if (pools[0].min == 1) != is_scaled_up {
+            changes.push(second);
+        }
+    }
+    assert_eq!(changes, [0, 290, 410, 700, 940]);
+
+    cluster.ledger.findings.clear();
+    cluster.settle();
+    assert_eq!(min_workers(&cluster), 0);
 }
 
 #[test]
