@@ -123,6 +123,24 @@ fn owner_may_write_the_journal_only_while_a_url_names_the_store() {
 }
 
 #[test]
+fn shortest_workflow_is_hardened() {
+    let mut cluster = sample_cluster();
+    let spec = json!({
+        "ledgerRef": {"name": "main"}, "residencyPolicyRef": {"name": "records"}, "regimes": ["eu-gdpr"], "identifiers": ["id"],
+        "targets": [{"name": "accounts", "type": "PostgreSQL", "postgresql": {
+            "storeRef": {"name": "main"}, "erase": [{"table": "customer", "where": {"id": "id"}}],
+        }}],
+        "workers": {"pools": [{"region": "us-west", "max": 1}]},
+    });
+    cluster.update_workflow(|w| w.spec = serde_json::from_value(spec).unwrap());
+    cluster.settle();
+    assert!(cluster.has_frontends());
+    for kind in [conditions::READY, conditions::HARDENED] {
+        assert_eq!(cluster.condition(kind).0, "True", "{kind}");
+    }
+}
+
+#[test]
 fn workflow_is_hardened_unless_a_pod_accepts_the_shared_audience() {
     let mut cluster = cluster_with_desk(&desk_spec());
     assert_eq!(cluster.condition(conditions::HARDENED).0, "True");
