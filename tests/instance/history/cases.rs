@@ -5,7 +5,7 @@ use super::events::Event::{
     AddDatabase, AddLookup, AddPhoneRule, AddTable, CapitalizeStoredAddress, ChangeAddress,
     CoverTables, DeletionAndAccess, DisableBackups, EnableBackups, Failover, GuestDeletion, Hold,
     Import, MarkRecoveryTarget, Message, MistypedHold, OptIn, Release, RenameIdentifier,
-    RenameTarget, RepeatDeletion, Request, Restore, RestoreAgain, Review, SignUp,
+    RenameTarget, RepeatDeletion, Request, Restore, RestoreAgain, Review, SecondWorkflow, SignUp,
     SignUpWithAddressOf, TakeAddressOf, Upgrade,
 };
 use super::events::{Approval, Event, Given, Kind, Link, Subject};
@@ -47,6 +47,8 @@ cases! {
         DeletionAndAccess(1), Request(Kind::Access, 2, Given::AddressAndId, Approval::Needed), erase(2, Given::AddressAndId),
     ] => "3";
     repeated_deletion_is_one_request: [erase_after_approval(1, Given::AddressAndId), RepeatDeletion(1)] => "2 3";
+    second_workflow_erases_nobody_whom_the_first_holds: [Hold(1), SecondWorkflow(1), erase(2, Given::AddressAndId)] => "1 3";
+    second_workflow_accepts_no_hold_that_the_first_ignores: [SecondWorkflow(1)] => "1 2 3";
     rule_that_follows_an_erased_table_finds_its_rows: [AddTable(Link::ThroughPurchase), erase(1, Given::AddressAndId)] => "2 3";
 }
 
@@ -55,6 +57,10 @@ cases! {
     import_keeps_erasures_holds_and_opt_outs: [
         erase(1, Given::Address), Hold(2), erase(2, Given::AddressAndId), opt_out(3, Given::Id), Failover, SignUp(4), Import, SignUp(5),
     ] => "3-sale 4 5";
+    ledger_of_a_second_workflow_hinders_no_upgrade_or_restore: [
+        Hold(1), AddDatabase, SecondWorkflow(1), MarkRecoveryTarget, SecondWorkflow(2), erase(2, Given::Address), Upgrade, Restore,
+        SecondWorkflow(1),
+    ] => "1 3";
     import_spares_the_new_owner_of_an_erased_address: [erase(1, Given::Address), TakeAddressOf(2, 1), Import] => "2 3";
     restore_after_an_import_brings_nobody_back: [erase(1, Given::Address), Import, MarkRecoveryTarget, erase(2, Given::Address), Restore] => "3";
     restore_to_before_an_upgrade_keeps_later_erasures_holds_and_opt_outs: [

@@ -10,7 +10,8 @@ use domicile::api::names::rights::{Role, database, role};
 use domicile::api::privacy_data_store::{InstanceRole, RightsAccess};
 use domicile::backup::bucket::BackupBucket;
 use domicile::backup::mounted_secret::{DESTINATION_FILE, SUSPENDED_FILE, SuspendedBackups};
-use domicile::requests::workflow_file::System;
+use domicile::operator::workflow::observe::ObservedState;
+use domicile::requests::workflow_file::{System, Workflow};
 use domicile_test_support::gateway_client::{GatewayClient, plain_http_get};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -18,7 +19,7 @@ use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
 use super::application::{BILLING_DATABASE, url_target};
-use super::operator::{REGION, ResolvedWorkflow, resolve};
+use super::operator::{REGION, ResolvedWorkflow, introduce, observe, resolve};
 use crate::backup::wait_for_archive;
 use crate::fixture::{Fixture, Node, PASSWORD, PORT, domicile_binary, psql, wait_until};
 use crate::import::source::Source;
@@ -29,6 +30,30 @@ use crate::workflow_access::{WORKFLOW, conninfo, request_access};
 /// The number of the loopback address on which the gateway and the worker listen.
 const PODS_HOST: u8 = 21;
 pub const SOURCE_TARGET: &str = "legacy";
+
+/// Where the gateway and the worker of a workflow run.
+#[derive(Clone, Copy)]
+struct Site {
+    /// Their working directory, within the fixture's.
+    dir: &'static str,
+    port_offset: u16,
+}
+
+const FIRST_SITE: Site = Site {
+    dir: "",
+    port_offset: 0,
+};
+const SECOND_SITE: Site = Site {
+    dir: "second",
+    port_offset: 10,
+};
+
+/// Another workflow on the store, with a ledger of its own.
+pub struct SecondWorkflow {
+    pub gateway: GatewayClient,
+    name: String,
+    pods: [Child; 2],
+}
 
 pub struct Store {
     /// The gateway and the worker. Fields are dropped in order, so the directory goes last.
@@ -266,7 +291,12 @@ impl Store {
             replace_file(&self.path("targets/legacy/ca.crt"), &self.fixture.ca.pem);
             urls.push(url.clone());
         }
-        let mut resolved = resolve(spec, generation, &self.fixture.store().spec, &urls);
+        let store = self.fixture.store();
+        self.resolve_locally(&observe(WORKFLOW, spec, generation, &store.spec, &urls))
+    }
+
+    fn resolve_locally(&self, observed: &ObservedState) -> ResolvedWorkflow {
+        let mut resolved = resolve(observed);
         let System::PostgreSql {
             store: Some(application),
             ..
@@ -285,39 +315,93 @@ impl Store {
     /// keeps running, and the gateway is replaced, because it reloads only every five seconds.
     pub async fn apply_workflow(&mut self, spec: Value, generation: usize) -> GatewayClient {
         let ResolvedWorkflow { config, access } = self.resolve_workflow(spec, generation);
-        let revision = config.revision;
         self.grant_access(access).await;
         replace_file(&self.path("workflow.json"), &config.to_json().unwrap());
         if self.worker.is_none() {
-            self.write_pod_files();
-            let listen = format!("--listen={}", self.pod_address(8009));
-            let arguments = [
-                &format!("--region={REGION}"),
-                "--name=worker",
-                "--targets=targets",
-                &listen,
-            ];
-            self.worker = Some(self.spawn("worker", &arguments));
+            self.write_pod_files(FIRST_SITE, WORKFLOW);
+            self.worker = Some(self.spawn_worker(FIRST_SITE));
         }
         if let Some(mut gateway) = self.gateway.take() {
             gateway.kill().await.unwrap();
         }
+        self.gateway = Some(self.spawn_gateway(FIRST_SITE));
+        self.connect(FIRST_SITE, &config).await
+    }
+
+    /// Starts a workflow with the rules that the first one's `spec` has for the store.
+    pub async fn start_second_workflow(&self, name: &str, mut spec: Value) -> SecondWorkflow {
+        spec["targets"].as_array_mut().unwrap().truncate(1);
+        let store = self.fixture.store();
+        let [first, mut second] =
+            [WORKFLOW, name].map(|name| observe(name, spec.clone(), 1, &store.spec, &[]));
+        introduce(&mut second, &first);
+        let ResolvedWorkflow { config, access } = self.resolve_locally(&second);
+        self.grant_access(access).await;
+        let file = self.path(SECOND_SITE.dir).join("workflow.json");
+        replace_file(&file, &config.to_json().unwrap());
+        self.write_pod_files(SECOND_SITE, name);
+        let pods = [
+            self.spawn_worker(SECOND_SITE),
+            self.spawn_gateway(SECOND_SITE),
+        ];
+        SecondWorkflow {
+            gateway: self.connect(SECOND_SITE, &config).await,
+            name: name.to_owned(),
+            pods,
+        }
+    }
+
+    pub async fn delete_second_workflow(&self, second: SecondWorkflow) {
+        for mut pod in second.pods {
+            pod.kill().await.unwrap();
+        }
+        request_access(&self.fixture, self.access_of_others(&second.name));
+    }
+
+    fn spawn_worker(&self, site: Site) -> Child {
+        let arguments = [
+            &format!("--region={REGION}"),
+            "--name=worker",
+            "--targets=targets",
+            &format!("--listen={}", self.pod_address(8009 + site.port_offset)),
+        ];
+        self.spawn(site, "worker", &arguments)
+    }
+
+    fn spawn_gateway(&self, site: Site) -> Child {
         let arguments = [
             "--serving=serving",
             "--client-ca=serving/ca.crt",
             "--allow-cn=staff",
-            &format!("--http={}", self.pod_address(8008)),
-            &format!("--https={}", self.pod_address(8443)),
+            &format!("--http={}", self.pod_address(8008 + site.port_offset)),
+            &format!("--https={}", self.pod_address(8443 + site.port_offset)),
         ];
-        self.gateway = Some(self.spawn("gateway", &arguments));
+        self.spawn(site, "gateway", &arguments)
+    }
+
+    /// Returns a client once `config` is in effect.
+    async fn connect(&self, site: Site, config: &Workflow) -> GatewayClient {
+        let [probes, address] = [8008, 8443].map(|port| self.pod_address(port + site.port_offset));
         wait_until("the revision is in effect", async || {
-            let (ledger, sql) = (database(WORKFLOW), "SELECT revision FROM ledger.revision");
-            self.primary().sql_in(&ledger, sql).await == Ok(revision.to_string())
-                && plain_http_get(self.pod_address(8008), "/readyz").await.0 == 200
+            let (ledger, sql) = (
+                database(&config.name),
+                "SELECT revision FROM ledger.revision",
+            );
+            self.primary().sql_in(&ledger, sql).await == Ok(config.revision.to_string())
+                && plain_http_get(probes, "/readyz").await.0 == 200
         })
         .await;
-        let (ca, address) = (&self.fixture.ca, self.pod_address(8443));
+        let ca = &self.fixture.ca;
         GatewayClient::new(address, &ca.pem, None, Some(ca.issue_pem(&["staff"])))
+    }
+
+    fn access_of_others(&self, workflow: &str) -> Vec<RightsAccess> {
+        let store = self.fixture.store();
+        let rights = store.status.iter().flat_map(|status| &status.rights);
+        rights
+            .filter(|access| access.workflow != workflow)
+            .cloned()
+            .collect()
     }
 
     async fn grant_access(&self, access: RightsAccess) {
@@ -329,8 +413,10 @@ impl Store {
                 probes += &format!("UPDATE {name} SET {column} = NULL WHERE false;");
             }
         }
-        request_access(&self.fixture, vec![access]);
-        let worker = role(WORKFLOW, Role::Worker);
+        let worker = role(&access.workflow, Role::Worker);
+        let mut rights = self.access_of_others(&access.workflow);
+        rights.push(access);
+        request_access(&self.fixture, rights);
         let worker = conninfo(&self.fixture, self.primary(), "app", &worker, Some(&worker));
         wait_until("the worker has its privileges", async || {
             self.source.is_some() || psql(&worker, &probes).await.is_ok()
@@ -338,21 +424,22 @@ impl Store {
         .await;
     }
 
-    fn write_pod_files(&self) {
+    fn write_pod_files(&self, site: Site, workflow: &str) {
+        let path = |relative: &str| self.path(site.dir).join(relative);
         let ca = &self.fixture.ca;
-        ca.write_tls_secret(&self.path("gateway"), &role(WORKFLOW, Role::Gateway));
-        ca.write_tls_secret(&self.path("worker"), &role(WORKFLOW, Role::Worker));
-        ca.write_tls_secret(&self.path("serving"), "localhost");
+        ca.write_tls_secret(&path("gateway"), &role(workflow, Role::Gateway));
+        ca.write_tls_secret(&path("worker"), &role(workflow, Role::Worker));
+        ca.write_tls_secret(&path("serving"), "localhost");
         // The workflow's keys outlive a store.
         let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
-        replace_file(&self.path("keys/hash"), &"h".repeat(32));
+        replace_file(&path("keys/hash"), &"h".repeat(32));
         for day in [today.yesterday().unwrap(), today, today.tomorrow().unwrap()] {
             replace_file(
-                &self.path(&format!("keys/epoch-{day}")),
+                &path(&format!("keys/epoch-{day}")),
                 &format!("{day:-<32}", day = day.to_string()),
             );
         }
-        let credentials = self.path("targets").join(BILLING_DATABASE);
+        let credentials = path("targets").join(BILLING_DATABASE);
         replace_file(&credentials.join("url"), &self.billing_url());
         replace_file(&credentials.join("ca.crt"), &ca.pem);
         // The gateway authenticates its client by certificate, and never calls this API server.
@@ -362,16 +449,16 @@ impl Store {
             "clusters": [{"name": "c", "cluster": {"server": format!("http://{}", self.pod_address(1))}}],
             "users": [{"name": "u", "user": {}}],
         });
-        replace_file(&self.path("kubeconfig"), &kubeconfig.to_string());
+        replace_file(&path("kubeconfig"), &kubeconfig.to_string());
     }
 
-    fn spawn(&self, name: &str, arguments: &[&str]) -> Child {
-        let log = File::create(self.path(&format!("{name}.log"))).unwrap();
+    fn spawn(&self, site: Site, name: &str, arguments: &[&str]) -> Child {
+        let log = File::create(self.path(site.dir).join(format!("{name}.log"))).unwrap();
         let mut command = Command::new(domicile_binary());
         command
             .args([name, "--config=workflow.json", "--keys=keys", "--tls", name])
             .args(arguments)
-            .current_dir(self.fixture.dir.path())
+            .current_dir(self.path(site.dir))
             .env("KUBECONFIG", "kubeconfig")
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())

@@ -77,6 +77,9 @@ pub enum Event {
     Hold(Subject),
     Release(Subject),
     OptIn(Subject),
+    /// A second workflow with the same rules runs for a while. It gets a deletion if the data subject is
+    /// held. Otherwise it gets a hold, and if it accepts that, the first workflow gets a deletion.
+    SecondWorkflow(Subject),
     /// A migration adds a table with a row for each customer, and no rule covers it yet.
     AddTable(Link),
     CoverTables,
@@ -119,6 +122,7 @@ impl Event {
             | Self::Request(_, a, ..)
             | Self::Hold(a)
             | Self::Release(a)
+            | Self::SecondWorkflow(a)
             | Self::OptIn(a) => vec![a],
             _ => Vec::new(),
         }
@@ -149,7 +153,7 @@ pub fn generate(seed: u64) -> (Vec<Event>, Vec<Event>) {
             (4, request(kind, Given::AddressAndId)),
             (2, Event::Review),
         ];
-        let optional: [&[(u32, Event)]; 22] = [
+        let optional: [&[(u32, Event)]; 23] = [
             &[(6, Event::Message(a, b))],
             &[(4, Event::ChangeAddress(a))],
             &[(3, Event::TakeAddressOf(a, b))],
@@ -197,6 +201,7 @@ pub fn generate(seed: u64) -> (Vec<Event>, Vec<Event>) {
                 (1, waiting(Given::AddressAndId)),
                 (3, Event::RepeatDeletion(a)),
             ],
+            &[(1, Event::Hold(a)), (2, Event::SecondWorkflow(a))],
         ];
         let optional = (0..).zip(optional).filter(|(n, _)| enabled >> n & 1 == 1);
         let choices = Vec::from_iter(common.iter().chain(optional.flat_map(|(_, e)| e)));

@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use domicile::api::privacy_data_store::{PrivacyDataStoreSpec, RightsAccess};
 use domicile::api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow};
+use domicile::operator::workflow::claims::registry::ClaimRegistry;
 use domicile::operator::workflow::observe::ObservedState;
 use domicile::operator::workflow::referenced_secrets::UrlDatabase;
 use domicile::operator::workflow::validate::validate;
 use domicile::requests::workflow_file::Workflow;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-
-use crate::workflow_access::WORKFLOW;
 
 pub const REGION: &str = "here";
 pub const STORE: &str = "store";
@@ -43,19 +42,20 @@ fn store_with_databases_of(running: &PrivacyDataStoreSpec) -> PrivacyDataStore {
 }
 
 /// `urls` are the contents of the Secrets that the targets' `urlFrom` fields name.
-pub fn resolve(
+pub fn observe(
+    name: &str,
     spec: Value,
     generation: usize,
     store: &PrivacyDataStoreSpec,
     urls: &[String],
-) -> ResolvedWorkflow {
-    let mut workflow = RightsWorkflow::new(WORKFLOW, parse(spec));
+) -> ObservedState {
+    let mut workflow = RightsWorkflow::new(name, parse(spec));
     workflow.metadata.namespace = Some(NAMESPACE.into());
     workflow.metadata.generation = Some(generation.try_into().unwrap());
     let permits = ["Gateway", "Worker"].map(|data| json!({"data": data, "regions": [REGION]}));
     let policy = json!({"basis": "Policy", "citation": "Records policy 12", "permits": permits});
     let region = json!({"nodes": {"labels": {"topology.kubernetes.io/region": REGION}}});
-    let observed = ObservedState {
+    ObservedState {
         policy: Some(Arc::new(ResidencyPolicy::new(POLICY, parse(policy)))),
         regions: vec![Arc::new(Region::new(REGION, parse(region)))],
         stores: [(STORE.to_owned(), Arc::new(store_with_databases_of(store)))].into(),
@@ -64,8 +64,18 @@ pub fn resolve(
             .map(|url| UrlDatabase::parse(url.as_bytes()).unwrap())
             .collect(),
         ..ObservedState::new(Arc::new(workflow))
-    };
-    let mut validated = validate(&observed).unwrap();
+    }
+}
+
+/// Shows a new workflow what the operator knows of an `existing` one.
+pub fn introduce(new: &mut ObservedState, existing: &ObservedState) {
+    let registry = ClaimRegistry::default();
+    registry.update(&existing.workflow, existing.claims());
+    new.neighbors = registry.update(&new.workflow, new.claims());
+}
+
+pub fn resolve(observed: &ObservedState) -> ResolvedWorkflow {
+    let mut validated = validate(observed).unwrap();
     assert!(validated.problems.is_empty(), "{:?}", validated.problems);
     ResolvedWorkflow {
         config: validated.config.unwrap(),

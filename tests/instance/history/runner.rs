@@ -3,6 +3,7 @@
 
 mod check;
 mod requests;
+mod second_workflow;
 pub mod upgrade;
 
 use std::collections::BTreeMap;
@@ -275,6 +276,9 @@ impl Runner {
             }
             (Event::DeletionAndAccess(_), [Some(account)]) => {
                 self.submit_deletion_and_access(account).await?;
+            }
+            (Event::SecondWorkflow(_), [Some(account)]) if self.store.source.is_none() => {
+                Box::pin(self.use_second_workflow(account)).await?;
             }
             (Event::RepeatDeletion(subject), _) => return self.repeat_deletion(subject).await,
             (Event::Message(..), [Some(from), Some(to)]) => {
