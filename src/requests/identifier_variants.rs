@@ -13,6 +13,8 @@ const MIN_PHONE_DIGITS: usize = 5;
 /// The minimum number of digits in a number with a country code. A number without country and area
 /// code has fewer.
 const MIN_INTERNATIONAL_DIGITS: usize = 10;
+/// The limit of RFC 5321.
+const MAX_ADDRESS_BYTES: usize = 254;
 
 /// Returns the form that all spellings of an email address share, or `None` for any other value.
 /// It is the [normalized](normalize) form, which the ledger hashes.
@@ -24,8 +26,13 @@ pub fn canonical_address(value: &str) -> Option<String> {
     let text = to_half_width(trim(value));
     let (mailbox, domain) = text.rsplit_once('@')?;
     let (host, top_level) = domain.rsplit_once('.')?;
-    let is_address = ![mailbox, host, top_level].contains(&"") && !text.contains(is_space);
-    is_address.then(|| normalize(&text))
+    // A URL or a path can have an address's form, and is case-sensitive.
+    let is_address = ![mailbox, host, top_level].contains(&"")
+        && !mailbox.contains(['@', ':'])
+        && !domain.contains(['/', '\\', ':'])
+        && !text.contains(|c: char| is_space(c) || c.is_control());
+    let address = is_address.then(|| normalize(&text))?;
+    (address.len() <= MAX_ADDRESS_BYTES).then_some(address)
 }
 
 #[must_use]
@@ -338,6 +345,9 @@ mod tests {
             "aB@cD",
             "Ana@.example",
             "A na@x.example",
+            "Ana@@x.example",
+            "https://x.example/@Ana.L",
+            "Git@x.example:Ana/b.git",
         ] {
             assert_eq!(text_variants(other), [other]);
         }

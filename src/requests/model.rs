@@ -10,6 +10,7 @@ use std::collections::btree_map::Entry;
 use std::fmt;
 use uuid::Uuid;
 
+use crate::identifier_variants::is_email_address;
 use domicile_api::rights_targets::OptOutPurpose;
 use domicile_api::rights_workflow::Regime;
 pub use domicile_rules::deadlines::PrivacyRequestKind;
@@ -69,16 +70,12 @@ impl Identifiers {
 
     /// Returns the values that are needed to send a response: the email addresses, or all values if
     /// there is no email address.
-    ///
-    /// Addresses are recognized by their form, because each workflow chooses its own identifier
-    /// names.
     #[must_use]
     pub fn contact(&self) -> Self {
-        let is_address = |value: &str| {
-            let parts = value.rsplit_once('@');
-            parts.is_some_and(|(mailbox, domain)| !mailbox.is_empty() && domain.contains('.'))
-        };
-        let addresses: Self = self.iter().filter(|(_, value)| is_address(value)).collect();
+        let addresses: Self = self
+            .iter()
+            .filter(|(_, value)| is_email_address(value))
+            .collect();
         if addresses.0.is_empty() {
             self.clone()
         } else {
@@ -498,6 +495,7 @@ mod tests {
         let others = [
             ("customerId", "4711"),
             ("handle", "@ada.l"),
+            ("profile", "https://example.org/@ada.l"),
             ("upn", "ada@corp"),
         ];
         let identifiers: Identifiers = addresses.into_iter().chain(others).collect();

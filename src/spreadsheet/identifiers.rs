@@ -5,6 +5,7 @@
 //! Otherwise the value is rejected, because a number that lost its last digits may identify another
 //! data subject.
 
+use domicile_requests::identifier_variants::is_email_address;
 use unicode_normalization::UnicodeNormalization as _;
 
 use crate::column_names::{IdentifierFormat, normalize};
@@ -195,18 +196,6 @@ fn parse_email_addresses(text: &str) -> Result<Vec<String>, IdentifierError> {
     Ok(addresses)
 }
 
-fn is_email_address(text: &str) -> bool {
-    let Some((local, domain)) = text.rsplit_once('@') else {
-        return false;
-    };
-    let is_domain_char = |c: char| !c.is_control() && !"@/\\:".contains(c);
-    !local.is_empty()
-        && text.len() <= 254
-        && domain.contains('.')
-        && domain.chars().all(is_domain_char)
-        && local.chars().all(|c| !"@:".contains(c))
-}
-
 fn is_all_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())
 }
@@ -313,6 +302,7 @@ mod tests {
             "ada",
             "ada@",
             "ada@@example.com",
+            "ada@example.com.",
             "https://example.com/@ada",
         ] {
             assert!(parse(text, "email").is_err(), "{text}");
