@@ -474,6 +474,10 @@ pub fn describe_blocker(target: Option<&str>, reason: &str, detail: Option<&str>
             format!("deletions in {target} are paused until the account of a new legal hold is looked up"),
             CONTACT_WORKFLOW_ADMIN,
         ),
+        "access-unresolved" => (
+            format!("deletions in {target} are paused until the account of an earlier access request is looked up"),
+            "Open a waiting deletion to find that request. Have the error of its lookup fixed, or deny or withdraw it.",
+        ),
         "protocol" => (format!("{target} returned an unexpected response"), CONTACT_TARGET_ADMIN),
         _ => (format!("{target} reported an error"), CONTACT_TARGET_ADMIN),
     };
@@ -574,7 +578,13 @@ mod tests {
             FailureReason::InProgress,
         ];
         let codes = reasons.map(FailureReason::as_str);
-        let others = ["lease-expired", "no-worker", "retired", "rules-leave-out"];
+        let others = [
+            "access-unresolved",
+            "lease-expired",
+            "no-worker",
+            "retired",
+            "rules-leave-out",
+        ];
         for reason in codes.into_iter().chain(others) {
             let problem = describe_blocker(Some("mail"), reason, None).problem;
             assert_ne!(

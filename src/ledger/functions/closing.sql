@@ -182,6 +182,7 @@ BEGIN
     DELETE FROM ledger.request WHERE id = ANY (request_ids);
     IF EXISTS (SELECT FROM ledger.access_key UNION ALL SELECT FROM ledger.export_wait) THEN
         DELETE FROM ledger.access_key WHERE request = ANY (request_ids);
+        DELETE FROM ledger.unresolved_access WHERE request = ANY (request_ids);
         DELETE FROM ledger.export_wait WHERE deletion = ANY (request_ids);
         PERFORM ledger.resume_deletions(request_ids);
     END IF;

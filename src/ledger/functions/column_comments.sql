@@ -145,6 +145,7 @@ COMMENT ON COLUMN ledger.verification.ciphertext IS 'The code, language and any 
 COMMENT ON COLUMN ledger.verification.due_at IS 'When a worker can next claim the email. Null once it is sent or discarded.';
 COMMENT ON COLUMN ledger.verification.deferred IS 'Whether the relay deferred this email, which says nothing about the others.';
 COMMENT ON COLUMN ledger.closed.kept_everything IS 'True for a deletion that retained all data that it found. Otherwise null.';
-COMMENT ON COLUMN ledger.access_key.subject_key IS 'One of request.subject_keys of an open access request. Empty before its first lookup.';
+COMMENT ON COLUMN ledger.access_key.subject_key IS 'One of request.subject_keys of an open access request.';
+COMMENT ON COLUMN ledger.unresolved_access.request IS 'An access request whose account has not been looked up yet.';
 COMMENT ON COLUMN ledger.export_wait.access IS 'The access request whose exports the deletion waits for. Null if the deletion must be checked again.';
 COMMENT ON COLUMN ledger.repetition.idempotency IS 'The hash of the idempotency key of a submission that request answers, or else its ID.';

@@ -3,21 +3,26 @@
 -- The deletion waits for all of that request's exports, because a change of the rules repeats a finished export for as
 -- long as another is pending. An access request never waits for a deletion, so the two cannot wait for each other.
 --
+-- Until its first lookup, an access request can be any account's: a deletion by ID has no address to compare, and an
+-- account can have more addresses than a deletion's lookup returns. All later deletions therefore wait for that lookup.
+--
 -- worker.claim_steps enforces the order, however a step became ready. Nothing here waits for a lock, because the two
 -- requests cannot be locked in ID order. A transaction that misses a lock instead inserts a row without `access` into
 -- ledger.export_wait, and a later claim checks that deletion again.
 
--- Records the data subjects of those requests that are access requests. The empty key stands for a data subject whose
--- account has not been looked up yet.
+-- Records the data subjects of those requests that are access requests, and whether they await their first lookup.
 CREATE OR REPLACE FUNCTION ledger.index_access_requests(request_ids uuid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 BEGIN
     DELETE FROM ledger.access_key k WHERE k.request = ANY (request_ids);
     INSERT INTO ledger.access_key (subject_key, request)
-    SELECT DISTINCT unnest(coalesce(r.subject_keys, ARRAY(SELECT i.search_hash FROM ledger.subject_index i WHERE i.request = r.id))
-                           || ARRAY(SELECT ''::bytea WHERE r.candidates IS NULL AND ledger.has_pending_step(r.id, 'resolve'))), r.id
+    SELECT DISTINCT unnest(coalesce(r.subject_keys, ARRAY(SELECT i.search_hash FROM ledger.subject_index i WHERE i.request = r.id))), r.id
     FROM (SELECT * FROM ledger.request stored WHERE stored.id = ANY (request_ids) OFFSET 0) r WHERE r.kind = 'access';
+    DELETE FROM ledger.unresolved_access u WHERE u.request = ANY (request_ids);
+    INSERT INTO ledger.unresolved_access (request, submitted_at, received_at)
+    SELECT r.id, r.submitted_at, r.received_at FROM (SELECT * FROM ledger.request stored WHERE stored.id = ANY (request_ids) OFFSET 0) r
+    WHERE r.kind = 'access' AND r.candidates IS NULL AND ledger.has_pending_step(r.id, 'resolve');
 END
 $$;
 
@@ -45,16 +50,44 @@ BEGIN
 END
 $$;
 
--- Returns the oldest access request whose account has not been looked up yet, or null. It may be the data subject of
--- any later deletion. A lookup that cannot use its identifiers does not count, because it will never name an account.
-CREATE OR REPLACE FUNCTION ledger.unresolved_access() RETURNS ledger.request
+-- Returns the first submitted and the first received of the access requests that await their first lookup. A deletion
+-- that follows any of them follows one of these two.
+CREATE OR REPLACE FUNCTION ledger.first_unresolved_accesses() RETURNS SETOF ledger.request
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 BEGIN
-    RETURN (SELECT r FROM ledger.request r WHERE r.id = (
-        SELECT k.request FROM ledger.access_key k
-        WHERE k.subject_key = '' AND ledger.has_pending_step(k.request, 'resolve')
-            AND (SELECT count(*) = 0 FROM ledger.step s WHERE s.request = k.request AND s.last_failure = 'identifier')
-        ORDER BY k.request LIMIT 1));
+    -- A lookup can also end without a result, when its target is retired.
+    RETURN QUERY SELECT * FROM ledger.request r WHERE r.id = ANY (ARRAY[
+        (SELECT u.request FROM ledger.unresolved_access u WHERE ledger.has_pending_step(u.request, 'resolve') ORDER BY u.submitted_at LIMIT 1),
+        (SELECT u.request FROM ledger.unresolved_access u WHERE ledger.has_pending_step(u.request, 'resolve') ORDER BY u.received_at LIMIT 1)]);
+END
+$$;
+
+-- Returns the `reason` and `detail` of a blocker if such a lookup has been pending for a minute, or else null.
+CREATE OR REPLACE FUNCTION ledger.access_lookup_blocker() RETURNS jsonb
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+BEGIN
+    RETURN (
+        SELECT jsonb_build_object('reason', 'access-unresolved', 'detail', format(
+            'later deletions wait for the account lookup of access request %s, because they could erase its data; '
+            'fix the error that its lookup shows, or deny or withdraw that request', a.id))
+        FROM ledger.first_unresolved_accesses() a WHERE a.submitted_at < now() - interval '1 minute' ORDER BY a.submitted_at LIMIT 1);
+END
+$$;
+
+-- Takes the ctids of a claim's locked lookups, in order, and gives up to half of `max_rows` places to the first lookups
+-- of access requests. With a later deadline, these would make deletions wait for a whole backlog of lookups.
+CREATE OR REPLACE FUNCTION ledger.prefer_access_lookups(steps tid[], queues integer[], max_rows integer) RETURNS tid[]
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
+DECLARE
+    -- IS TRUE leaves the planner only the primary key, instead of the index of all ready steps.
+    preferred tid[] := ARRAY(
+        SELECT lookup.ctid FROM (SELECT u.request FROM ledger.unresolved_access u ORDER BY u.submitted_at) access CROSS JOIN LATERAL (
+            SELECT s.ctid FROM ledger.step s WHERE s.request = access.request AND (s.queue = ANY (queues) AND s.state = 'ready') IS TRUE
+            FOR UPDATE SKIP LOCKED) lookup
+        LIMIT (max_rows + 1) / 2);
+BEGIN
+    RETURN (preferred || ARRAY(SELECT step FROM unnest(steps) step WHERE step <> ALL (preferred)))[:max_rows];
 END
 $$;
 
@@ -72,7 +105,7 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off SET 
 BEGIN
     RETURN CASE WHEN r.kind = 'deletion' AND r.state = 'open' THEN coalesce(
         (SELECT w.access FROM ledger.export_wait w WHERE w.deletion = r.id ORDER BY w.access LIMIT 1),
-        (SELECT a.id FROM ledger.unresolved_access() a WHERE ledger.has_prior_export(a, r))) END;
+        (SELECT a.id FROM ledger.first_unresolved_accesses() a WHERE ledger.has_prior_export(a, r) ORDER BY a.submitted_at LIMIT 1)) END;
 END
 $$;
 
@@ -110,17 +143,17 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 DECLARE
     -- Read first, so that a lookup that finishes in between has its keys in the next statement's snapshot.
-    unresolved ledger.request := ledger.unresolved_access();
+    unresolved ledger.request[] := ARRAY(SELECT a FROM ledger.first_unresolved_accesses() a);
     waiting_ids uuid[] := ARRAY(
         SELECT w.deletion FROM ledger.find_prior_exports(ARRAY(SELECT s.request FROM ledger.step s WHERE s.ctid = ANY (steps))) w);
 BEGIN
-    IF waiting_ids = '{}' AND unresolved.id IS NULL THEN
+    IF waiting_ids = '{}' AND cardinality(unresolved) = 0 THEN
         RETURN steps;
     END IF;
     steps := ARRAY(
         SELECT s.ctid FROM ledger.step s
         WHERE s.ctid = ANY (steps) AND (s.settling OR s.request <> ALL (waiting_ids)
-            AND (SELECT ledger.has_prior_export(unresolved, d) FROM ledger.request d WHERE d.id = s.request) IS NOT TRUE));
+            AND (SELECT bool_or(ledger.has_prior_export(a, d)) FROM ledger.request d, unnest(unresolved) a WHERE d.id = s.request) IS NOT TRUE));
     PERFORM ledger.unpark_steps(ARRAY(SELECT r.id FROM ledger.request r WHERE r.id = ANY (waiting_ids) FOR UPDATE SKIP LOCKED));
     RETURN steps;
 END

@@ -20,6 +20,8 @@ DECLARE
     picked tid[];
     token uuid := gen_random_uuid();
     current_timeline integer := ledger.timeline();
+    received_before timestamptz;
+    id_before uuid;
 BEGIN
     PERFORM set_config('synchronous_commit', 'local', true);
     SELECT array_agg(q.id) INTO queues FROM ledger.queue q
@@ -34,6 +36,9 @@ BEGIN
             RETURN;
         END IF;
         PERFORM ledger.recheck_export_waits();
+        -- Look past the deletions that wait for a lookup, or they would keep the others from being picked.
+        SELECT min(a.received_at), (min(ARRAY[a.id]))[1] INTO received_before, id_before
+        FROM ledger.first_unresolved_accesses() a WHERE EXISTS (SELECT FROM ledger.unresolved_access);
     END IF;
 
     -- First make due steps ready again, so that they are claimed in deadline order. An expired lease counts as a
@@ -59,7 +64,8 @@ BEGIN
     SELECT array_agg(earliest.ctid) INTO picked
     FROM (SELECT candidate.ctid FROM unnest(queues) AS q (id) CROSS JOIN LATERAL (
               SELECT s.ctid, s.deadline, s.received_at, s.request FROM ledger.step s
-              WHERE s.queue = q.id AND s.state = 'ready'
+              WHERE s.queue = q.id AND s.state = 'ready' AND s.received_at < coalesce(received_before, 'infinity')
+                  AND s.request <= coalesce(id_before, 'ffffffff-ffff-ffff-ffff-ffffffffffff')
               ORDER BY s.deadline, s.received_at, s.request LIMIT max_rows
               FOR UPDATE SKIP LOCKED) candidate
           ORDER BY candidate.deadline, candidate.received_at, candidate.request LIMIT max_rows) earliest;
@@ -67,6 +73,8 @@ BEGIN
         RETURN;
     ELSIF claimed_operation = 'erase' AND (ledger.has_legal_holds() OR ledger.are_holds_missing()) THEN
         picked := ledger.enforce_holds(picked, target_name);
+    ELSIF claimed_operation = 'resolve' THEN
+        picked := ledger.prefer_access_lookups(picked, queues, max_rows);
     END IF;
     IF claimed_operation = 'erase' AND EXISTS (SELECT FROM ledger.access_key) THEN
         picked := ledger.enforce_export_order(picked);

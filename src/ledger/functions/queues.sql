@@ -52,8 +52,9 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
         AND NOT EXISTS (SELECT FROM ledger.target t WHERE t.name = q.target AND q.operation = ANY (t.operations))
 $$;
 
--- Returns the `reason` and `detail` of what blocks all steps of a queue, or null: the whole target fails, or no worker
--- has checked it for five minutes (they do so every minute). Only a suspension of erasures blocks a manual queue.
+-- Returns the `reason` and `detail` of what blocks all steps of a queue, or null: the whole target fails, no worker has
+-- checked it for five minutes (they do so every minute), or new erasures wait for an access request's lookup. Only a
+-- suspension of erasures blocks a manual queue.
 CREATE OR REPLACE FUNCTION ledger.queue_blocker(q ledger.queue) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE
@@ -64,6 +65,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
                             WHERE f.target = q.target AND f.scanned_at > now() - interval '5 minutes')
         THEN jsonb_build_object('reason', 'no-worker', 'detail',
             'no worker has checked this target for five minutes; verify that the workflow''s workers are running in the target''s regions')
+        WHEN q.operation = 'erase' THEN ledger.access_lookup_blocker()
         END
 $$;
 

@@ -93,6 +93,7 @@ BEGIN
             SELECT r.id, ledger.ensure_operation_queue(resolver.queue, 'resolve'), 'ready', r.deadline, r.received_at
             FROM ledger.request r WHERE r.id = stale.request ON CONFLICT DO NOTHING;
             CONTINUE WHEN NOT FOUND;
+            PERFORM ledger.index_access_requests(ARRAY[stale.request]);
         END IF;
         -- Park the other targets' steps too: the lookup is now unfinished, so their claims would not find it stale.
         UPDATE ledger.step s SET state = 'parked', due_at = NULL, erasure = ledger.pending_evidence(s, ledger.timeline(), assume_lost_claim => true)

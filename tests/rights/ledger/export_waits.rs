@@ -1,5 +1,7 @@
 //! Tests that a deletion does not erase what an access request of its data subject has yet to export.
 
+use std::time::Duration;
+
 use domicile::ledger::ActionOutcome;
 use domicile::requests::actions::RequestAction;
 use domicile::requests::model::PrivacyRequestKind::{Access, Deletion};
@@ -235,6 +237,69 @@ async fn deletion_follows_an_export_that_the_account_lookup_connects() {
         fixture.superuser.execute(select, &[&access]).await.unwrap();
         find(&["4", "5"]).await;
         assert_eq!(claim_erasures(&fixture).await, [deletion]);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pending_lookup_goes_first_delays_only_later_deletions_and_is_reported() {
+    with_timeout(async {
+        let (fixture, targets) = (LedgerFixture::new().await, [target("a", &[REGION])]);
+        let scope = LookupScope::new("a", vec![]);
+        let published = fixture
+            .worker
+            .publish_targets_with(1, &targets, Some(&scope));
+        published.await.unwrap();
+        let submit = async |submission: Submission, days| {
+            let encrypted = [encrypt_submission(&fixture.keyring, &submission, days)];
+            fixture.gateway.submit(&encrypted, &targets).await.unwrap();
+            submission.id
+        };
+        let by_id = |id| request(Deletion, &[("customerId", id)]);
+        let by_address = |kind, address| {
+            let mut submission = request(kind, &[("email", address)]);
+            submission.options.resolve_at = Some("a".to_owned());
+            submission
+        };
+
+        let earlier = submit(by_id("1"), 45).await;
+        let first_lookup = submit(by_address(Deletion, "bo@x.example"), 30).await;
+        submit(by_address(Deletion, "cy@x.example"), 30).await;
+        let access = submit(by_address(Access, "ana@x.example"), 45).await;
+        let later = submit(by_id("2"), 30).await;
+        let claim =
+            fixture
+                .worker
+                .claim_operation(Operation::Resolve, "a", REGION, "w", 2, LEASE_DURATION);
+        let lookups = claim.await.unwrap();
+        let lookups: Vec<Uuid> = lookups.iter().map(|step| step.step.request).collect();
+        assert_eq!(lookups, [first_lookup, access]);
+        // The waiting deletion is at the head of the queue.
+        let claimed = claim_steps(&fixture.worker, "a", 1).await;
+        assert_eq!(claimed[0].step.request, earlier);
+        assert_waits(&fixture, later, access).await;
+
+        let blocker = async || {
+            let sql = "SELECT gateway.view($1) #>> '{steps,0,held_up,detail}'";
+            let row = fixture.superuser.query_one(sql, &[&later]).await.unwrap();
+            row.get::<_, Option<String>>(0)
+        };
+        assert_eq!(blocker().await, None);
+        let age = "UPDATE ledger.request SET submitted_at = submitted_at - interval '2 minutes'";
+        fixture.superuser.batch_execute(age).await.unwrap();
+        let detail = blocker().await.unwrap();
+        assert!(detail.contains(&access.to_string()), "{detail}");
+        act(&fixture, access, RequestAction::Withdraw).await;
+        assert_eq!(blocker().await, None);
+
+        // Only the second of these lookups is of a request that was received before the deletion.
+        submit(by_address(Access, "di@x.example"), 30).await;
+        let mut letter = by_address(Access, "ed@x.example");
+        letter.received_at -= Duration::from_secs(86_400);
+        let letter = submit(letter, 30).await;
+        assert_waits(&fixture, later, letter).await;
+        act(&fixture, letter, RequestAction::Withdraw).await;
+        assert_eq!(claim_erasures(&fixture).await, [later]);
     })
     .await;
 }
