@@ -8,6 +8,7 @@
 //!
 //! - `submit`: submits new requests, singly or in bulk
 //! - `read`: gets, lists and counts requests
+//! - `ownership`: limits a web form to the requests that it submitted
 //! - `actions`: acts on a request, for example approves, closes or extends it
 //! - `accounts`: selects among the accounts that identity resolution found
 //! - `casework`: the assignee, notes and corrected values of a request
@@ -37,6 +38,7 @@ pub mod lookups;
 mod manual_tasks;
 mod openapi;
 mod opt_ins;
+mod ownership;
 pub mod portal;
 pub mod read;
 mod refuse;

@@ -282,6 +282,8 @@ impl Keyring {
             subject_hash: keys.subject_hash(&canonical, submission.options.recipient.as_ref()),
             subject_keys: self.subject_keys(&submission.identifiers),
             may_repeat: false,
+            repeats_only_own: false,
+            submitter: None,
             idempotency_hash: submission.idempotency_key.as_ref().map(|k| {
                 keys.digest(
                     "idempotency",

@@ -96,6 +96,7 @@ const MIGRATIONS: &[Migration] = &[
     (62, "residue_checks", include_str!("migrations/0062_residue_checks.sql")),
     (63, "identifier_changes", include_str!("migrations/0063_identifier_changes.sql")),
     (64, "unresolved_access", include_str!("migrations/0064_unresolved_access.sql")),
+    (65, "submitters", include_str!("migrations/0065_submitters.sql")),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -73,6 +74,10 @@ pub struct EncryptedSubmission {
     pub subject_keys: BTreeSet<Vec<u8>>,
     /// Whether an equal open request may answer the submission. This reveals that request's ID.
     pub may_repeat: bool,
+    /// Limits [`Self::may_repeat`] to the requests of the same [`Self::submitter`].
+    pub repeats_only_own: bool,
+    /// The caller, who may read the request. Defaults to the user in the audit entry.
+    pub submitter: Option<Arc<str>>,
     /// Keyed hash of the idempotency key.
     pub idempotency_hash: Option<KeyedHash>,
     /// Keyed hash of the request's content, which distinguishes a duplicate from a conflict.
@@ -215,6 +220,8 @@ fn encode_submission(s: &EncryptedSubmission, self_approvable: &[Uuid]) -> Value
         "subject_hash": encode_bytea(s.subject_hash),
         "subject_keys": s.subject_keys.iter().map(encode_bytea).collect::<Vec<_>>(),
         "may_repeat": s.may_repeat.then_some(true),
+        "repeats_only_own": s.repeats_only_own.then_some(true),
+        "submitter": s.submitter.as_deref(),
         "idempotency_hash": s.idempotency_hash.map(encode_bytea),
         "content_hash": encode_bytea(s.content_hash),
         "key_epoch": s.key_epoch,

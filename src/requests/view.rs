@@ -65,6 +65,12 @@ pub struct RequestView {
     /// The access request whose exports a deletion waits for, possibly besides another cause.
     #[serde(default)]
     pub awaited_access: Option<Uuid>,
+    /// The caller or user who submitted the request. Earlier releases did not record applications.
+    #[serde(default)]
+    pub submitter: Option<String>,
+    /// For a deletion without a match, when a recent one with the same identifiers erased the data.
+    #[serde(default)]
+    pub already_erased_at: Option<Timestamp>,
     /// The purposes of an opt-out.
     #[serde(default)]
     pub purposes: Vec<OptOutPurpose>,

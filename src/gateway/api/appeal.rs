@@ -9,8 +9,9 @@ use axum::response::Response;
 use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
+use uuid::Uuid;
 
-use super::actions::get_request;
+use super::ownership::RequestReader;
 use super::submit::response_with_location;
 use super::{SharedGateway, ledger_rejected, parse_request_id, with_ledger};
 use crate::api_types;
@@ -53,7 +54,7 @@ pub struct NewAppeal {
         (status = 200, description = "The same appeal was already submitted", body = api_types::Request, headers(("Location" = String, description = "The path of the appeal"))),
         (status = 400, description = "The body is not valid JSON"),
         (status = 403, description = "The caller is not authorized"),
-        (status = 404, description = "The request does not exist"),
+        (status = 404, description = "The request does not exist, or the caller may not read it"),
         (status = 409, description = "The request has no result, is an appeal, or already has a different appeal"),
         (status = 413, description = "The body is too large"),
         (status = 415, description = "The content type is not `application/json`"),
@@ -68,9 +69,10 @@ pub async fn appeal(
 ) -> Result<Response, Problem> {
     let caller = gateway.admit_submission(&request).await?;
     let id = parse_request_id(&id)?;
+    let reader = RequestReader::new(&caller, &request);
     let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     reject_unknown_fields(body.clone())?;
-    let original = get_request(&gateway, id).await?;
+    let original = reader.get_request(&gateway, id).await?;
     let settings = &gateway.settings;
     let (ledger, workflow, keyring) = (settings.ledger(), settings.workflow(), settings.keyring());
     let prepared = prepare_appeal(
@@ -95,20 +97,24 @@ pub async fn appeal(
     .await?;
     log_accepted(batch, &results);
     let (status, id) = match results.first().ok_or_else(ledger_rejected)? {
-        SubmitResult::Conflict(other) => {
-            let detail = format!(
-                "the request already has the appeal {other}: to replace that appeal, withdraw it first"
-            );
-            return Err(Problem::new(ProblemKind::WrongState, detail));
-        }
+        SubmitResult::Conflict(other) => return Err(already_appealed(*other)),
         SubmitResult::Duplicate(other) if *other != appeal.id => (StatusCode::OK, *other),
         SubmitResult::Created | SubmitResult::Duplicate(_) => (StatusCode::CREATED, appeal.id),
     };
     settings.notify_workers();
-    Ok(response_with_location(
-        status,
-        get_request(&gateway, id).await?.into(),
-    ))
+    match reader.get_request(&gateway, id).await {
+        Ok(view) => Ok(response_with_location(status, view.into())),
+        // Another caller has submitted the same appeal.
+        Err(problem) if problem.kind == ProblemKind::UnknownRequest => Err(already_appealed(id)),
+        Err(problem) => Err(problem),
+    }
+}
+
+fn already_appealed(appeal: Uuid) -> Problem {
+    let detail = format!(
+        "the request already has the appeal {appeal}: to replace that appeal, withdraw it first"
+    );
+    Problem::new(ProblemKind::WrongState, detail)
 }
 
 fn reject_unknown_fields(body: Value) -> Result<(), Problem> {

@@ -15,7 +15,8 @@ use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use super::casework::CALLER_ALIAS;
-use super::{LEDGER_TIMEOUT, SharedGateway, parse_request_id, request_not_found, with_ledger};
+use super::ownership::RequestReader;
+use super::{LEDGER_TIMEOUT, SharedGateway, parse_request_id, with_ledger};
 use crate::api_types::{self, Entry, Page, RequestCounts};
 use crate::auth::Verb;
 use crate::backlog;
@@ -34,13 +35,15 @@ const DEFAULT_PAGE_SIZE: u32 = 100;
 pub type CountsCache = Mutex<Option<(Instant, RequestCounts)>>;
 
 /// Get a request.
+///
+/// A caller that has none of the RBAC verbs `list`, `update`, `approve` and `fetch` finds only the requests that it submitted.
 #[utoipa::path(
     get, path = "/v1/requests/{id}", tag = "requests", operation_id = "readRequest",
     params(("id" = Uuid, Path, description = "The request ID")),
     responses(
         (status = 200, description = "The request, with its state and the evidence for each completed step", body = api_types::Request),
         (status = 403, description = "The caller is not authorized"),
-        (status = 404, description = "The request does not exist"),
+        (status = 404, description = "The request does not exist, or the caller may not read it"),
     ),
 )]
 pub async fn get_request(
@@ -48,14 +51,11 @@ pub async fn get_request(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<api_types::Request>, Problem> {
-    gateway.admit(&request, Verb::Get).await?;
+    let caller = gateway.admit(&request, Verb::Get).await?;
     RequestLimiter::reject_large_body(&request)?;
     let id = parse_request_id(&id)?;
-    let view = with_ledger(&gateway.settings, |ledger| async move {
-        ledger.get_request(id).await
-    })
-    .await?;
-    let view = view.ok_or_else(request_not_found)?;
+    let reader = RequestReader::new(&caller, &request);
+    let view = reader.get_request(&gateway, id).await?;
     record_request_id(id);
     Ok(Json(view.into()))
 }

@@ -14,7 +14,8 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 use tokio::time::Instant;
 
-use super::{SUBMISSION_TIMEOUT, SharedGateway, ledger_problem, single_header, with_ledger};
+use super::ownership::RequestReader;
+use super::{SUBMISSION_TIMEOUT, SharedGateway, ledger_problem, single_header};
 use crate::api_types::{self, BULK_ITEM_FIELDS, BulkResult, ItemResult};
 use crate::auth::{Caller, Verb};
 use crate::bulk_queue::BulkPermit;
@@ -28,6 +29,7 @@ use crate::validate::{self, SubmissionMode};
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::log_fields::record_request_id;
 use domicile_ledger::{EncryptedSubmission, SubmitResult, retry_while_unavailable};
+use domicile_requests::model::PrivacyRequestKind;
 use domicile_requests::workflow_file::Workflow;
 use domicile_rules::deadlines::needs_verification;
 
@@ -80,6 +82,7 @@ fn prepare_for_caller(
     // role changed in between.
     prepared.submission.needs_approval |= two_person_rule || is_unverified;
     prepared.encrypted.needs_approval = prepared.submission.needs_approval;
+    prepared.encrypted.submitter = Some(caller.name.clone());
     let self_approvable = prepared.submission.needs_approval && !two_person_rule;
     let labels = SubmissionLabels::new(&prepared.submission, prepared.deadlines.governing);
     Ok(PendingSubmission {
@@ -145,7 +148,7 @@ fn key_reused_problem() -> Problem {
     request_body = validate::NewRequest,
     responses(
         (status = 201, description = "The request was created and is durably stored", body = api_types::Request, headers(("Location" = String, description = "The path of the request"))),
-        (status = 200, description = "The request was already submitted with the same idempotency key and content", body = api_types::Request, headers(("Location" = String, description = "The path of the request"))),
+        (status = 200, description = "The request was already submitted with the same idempotency key and content, or repeats an open opt-out of the caller", body = api_types::Request, headers(("Location" = String, description = "The path of the request"))),
         (status = 400, description = "The body is not valid JSON, or a header is malformed"),
         (status = 403, description = "The caller is not authorized"),
         (status = 409, description = "The idempotency key was already used for a request with different content"),
@@ -166,8 +169,9 @@ pub async fn submit_request(
         .map(validate::parse_idempotency_key)
         .transpose()
         .map_err(|error| Problem::new(ProblemKind::MalformedRequest, error.to_string()))?;
+    let reader = RequestReader::new(&caller, &request);
     let (body, body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
-    let pending = prepare_for_caller(
+    let mut pending = prepare_for_caller(
         body,
         SubmissionMode::Single,
         key.as_deref(),
@@ -176,6 +180,13 @@ pub async fn submit_request(
         &gateway.settings.keyring(),
     )?;
     drop(body_permit);
+    // An opt-out needs no login, so a form has nothing from which to derive a lasting key. A
+    // signal's key already has its content.
+    let submission = &pending.prepared.submission;
+    if submission.kind == PrivacyRequestKind::OptOut && submission.options.source.is_none() {
+        pending.prepared.encrypted.may_repeat = true;
+        pending.prepared.encrypted.repeats_only_own = true;
+    }
     let deadline = Instant::now() + SUBMISSION_TIMEOUT;
     // A group commit mixes callers, so it cannot name the submitter in the audit log.
     let result = if caller.staff.is_some() {
@@ -203,11 +214,7 @@ pub async fn submit_request(
         SubmitResult::Duplicate(original_id) if original_id != id => {
             record_request_id(original_id);
             metrics.record_submission(labels, SubmissionOutcome::Repeated);
-            let view = with_ledger(&gateway.settings, |ledger| async move {
-                ledger.get_request(original_id).await
-            })
-            .await?
-            .ok_or_else(super::request_not_found)?;
+            let view = reader.get_request(&gateway, original_id).await?;
             Ok(response_with_location(StatusCode::OK, view.into()))
         }
         // A duplicate with its own ID is also new: an earlier attempt committed, but its response
@@ -239,7 +246,8 @@ pub(super) fn response_with_location(status: StatusCode, request: api_types::Req
 /// Submit requests in bulk.
 ///
 /// Stores all valid requests in a single transaction. Each request has its own result, and an invalid request does not prevent the others
-/// from being accepted. If the caller has the RBAC verb `list`, a request that repeats an open one gets status 200 and that request's ID.
+/// from being accepted. A request that repeats an open one, or another of the list, gets status 200 and that request's ID. Without the
+/// RBAC verb `list`, only the caller's own requests count.
 #[utoipa::path(
     post, path = "/v1/requests/bulk", tag = "requests", operation_id = "fileRequests",
     params(("staff" = Option<bool>, Query, description = "Whether staff entered the requests, as for a spreadsheet import. They are then \
@@ -271,9 +279,9 @@ pub async fn submit_bulk(
         caller.staff.get_or_insert_default();
     }
     // A repetition gets the ID of a request that another caller may have submitted.
-    let may_repeat = match gateway.authorize(&request, Verb::List).await {
-        Err(denial) if denial.kind == ProblemKind::Forbidden => false,
-        result => result.map(|_| true)?,
+    let repeats_only_own = match gateway.authorize(&request, Verb::List).await {
+        Err(denial) if denial.kind == ProblemKind::Forbidden => true,
+        result => result.map(|_| false)?,
     };
     let (body, body_permit) = gateway
         .limiter
@@ -300,7 +308,8 @@ pub async fn submit_bulk(
                 let mode = SubmissionMode::Bulk(n);
                 let mut pending =
                     prepare_for_caller(body, mode, key.as_deref(), &caller, &workflow, &keyring)?;
-                pending.prepared.encrypted.may_repeat = may_repeat;
+                pending.prepared.encrypted.may_repeat = true;
+                pending.prepared.encrypted.repeats_only_own = repeats_only_own;
                 Ok(pending)
             })
             .collect()

@@ -26,6 +26,8 @@ fn submission(n: u128) -> EncryptedSubmission {
         subject_hash: [0; 32],
         subject_keys: Default::default(),
         may_repeat: false,
+        repeats_only_own: false,
+        submitter: None,
         idempotency_hash: None,
         content_hash: [0; 32],
         key_fingerprints: [[0; 16]; 2],

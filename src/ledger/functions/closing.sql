@@ -130,10 +130,10 @@ BEGIN
     END IF;
     WITH inserted AS (
         INSERT INTO ledger.closed (id, kind, regimes, channel, state, received_at, submitted_at, acknowledge_by, answer_by,
-                                   extended_to, extension_reason, subject, idempotency, content, purposes, source, steps,
+                                   extended_to, extension_reason, subject, idempotency, content, submitter, purposes, source, steps,
                                    outcome_key, responded_at, response_required)
         SELECT r.id, r.kind, r.regimes, r.channel, CASE final_state WHEN 'refused' THEN 'withdrawn' ELSE final_state END, r.received_at, r.submitted_at,
-               r.acknowledge_by, r.answer_by, r.extended_to, r.extension_reason, r.subject, r.idempotency, r.content, r.purposes, r.source,
+               r.acknowledge_by, r.answer_by, r.extended_to, r.extension_reason, r.subject, r.idempotency, r.content, r.submitter, r.purposes, r.source,
                formatted.steps, ledger.outcome_key(formatted.steps),
                CASE WHEN r.state = 'ready' AND final_state IN ('closed', 'expired') THEN ledger.release_time(r.id) END,
                tracks_response AND r.channel <> 'registry' AND NOT formatted.steps @> '[{"evidence": {"reason": "filed-anew"}}]'

@@ -58,6 +58,7 @@ COMMENT ON COLUMN ledger.request.received_at IS 'When the organization received 
 COMMENT ON COLUMN ledger.request.acknowledge_by IS 'The legal deadline of the acknowledgment. Null if no law requires one.';
 COMMENT ON COLUMN ledger.request.answer_by IS 'The original legal deadline of the response. extended_to is null unless it was extended.';
 COMMENT ON COLUMN ledger.request.subject IS 'A keyed hash of all submitted identifiers in canonical form, and of any other contact address.';
+COMMENT ON COLUMN ledger.request.submitter IS 'The caller or user who submitted, or portal. Null if an earlier release stored the request.';
 COMMENT ON COLUMN ledger.request.subject_keys IS 'For each set of identifiers that selects a data subject, their search hashes, concatenated. Can be null.';
 COMMENT ON COLUMN ledger.request.confirmed_at IS 'When the request was last approved, or repeated by a verified submission. Null if never.';
 COMMENT ON COLUMN ledger.request.idempotency IS 'A keyed hash of the idempotency key, if the submission had one.';
@@ -147,5 +148,6 @@ COMMENT ON COLUMN ledger.verification.deferred IS 'Whether the relay deferred th
 COMMENT ON COLUMN ledger.closed.kept_everything IS 'True for a deletion that retained all data that it found. Otherwise null.';
 COMMENT ON COLUMN ledger.access_key.subject_key IS 'One of request.subject_keys of an open access request.';
 COMMENT ON COLUMN ledger.unresolved_access.request IS 'An access request whose account has not been looked up yet.';
+COMMENT ON COLUMN ledger.subject_lock.subject IS 'A request.subject that is being submitted. The same transaction deletes the row.';
 COMMENT ON COLUMN ledger.export_wait.access IS 'The access request whose exports the deletion waits for. Null if the deletion must be checked again.';
 COMMENT ON COLUMN ledger.repetition.idempotency IS 'The hash of the idempotency key of a submission that request answers, or else its ID.';

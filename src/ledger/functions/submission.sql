@@ -22,32 +22,29 @@ DECLARE
     queues integer[];
     new_ids uuid[];
     duplicate_ids uuid[];
-    new_options jsonb[];
-    has_messages boolean;
     has_exports boolean;
     has_repeatable boolean;
-    is_plain_erasure boolean;
-    current_timeline integer;
 BEGIN
     PERFORM ledger.require_quorum_commit();
     IF coalesce(cardinality(targets), 0) = 0 THEN
         RAISE EXCEPTION 'a request requires at least one target' USING ERRCODE = 'DR001';
     END IF;
     queues := ledger.ensure_queues(targets);
-    SELECT array_agg(submission.id), count(submission.message) > 0, bool_or(submission.kind = 'access'), bool_or(submission.may_repeat),
-           bool_and(submission.kind = 'deletion' AND submission.options IS NULL)
-               AND NOT EXISTS (SELECT FROM unnest(targets) t WHERE 'erase' <> ALL (t.operations))
-    INTO ids, has_messages, has_exports, has_repeatable, is_plain_erasure FROM unnest(submissions) submission;
+    SELECT array_agg(submission.id), bool_or(submission.kind = 'access'), bool_or(submission.may_repeat)
+    INTO ids, has_exports, has_repeatable FROM unnest(submissions) submission;
+    IF has_repeatable THEN
+        PERFORM ledger.lock_subjects(submissions);
+    END IF;
 
     -- Insert in a fixed order to avoid deadlocks between concurrent duplicate submissions.
     WITH inserted AS (
         INSERT INTO ledger.request (id, kind, regimes, channel, state, received_at, acknowledge_by, answer_by, subject,
-                                    idempotency, content, epoch, wrapped_key, ciphertext, names, hashes, review_if_no_match, folded_hashes, subject_keys)
+                                    idempotency, content, epoch, wrapped_key, ciphertext, names, hashes, review_if_no_match, folded_hashes, subject_keys, submitter)
         SELECT submission.id, submission.kind, submission.regimes, submission.channel,
                CASE WHEN submission.needs_approval THEN 'awaiting-approval' WHEN ledger.is_manual_kind(submission.kind) THEN 'in-review' ELSE 'open' END,
                submission.received_at, submission.acknowledge_by, submission.answer_by, submission.subject_hash, submission.idempotency_hash, submission.content_hash, submission.key_epoch,
                submission.wrapped_key, submission.ciphertext, submission.names, submission.exact_hashes, submission.review_if_no_match, nullif(submission.folded_hashes, '{}'),
-               submission.subject_keys
+               submission.subject_keys, coalesce(submission.submitter, actor)
         FROM unnest(submissions) submission ORDER BY submission.idempotency_hash, submission.id
         ON CONFLICT DO NOTHING
         RETURNING id)
@@ -62,41 +59,17 @@ BEGIN
            OR r.idempotency = (SELECT c.idempotency FROM ledger.closed c WHERE c.idempotency >= r.idempotency
                                ORDER BY c.idempotency LIMIT 1));
     IF has_repeatable THEN
-        duplicate_ids := duplicate_ids || ledger.absorb_repetitions(submissions, ARRAY(SELECT unnest(new_ids) EXCEPT SELECT unnest(duplicate_ids)), actor);
+        duplicate_ids := duplicate_ids || ledger.find_absorbed(submissions);
     END IF;
     IF duplicate_ids <> '{}' THEN
-        DELETE FROM ledger.request WHERE id = ANY (duplicate_ids);
+        DELETE FROM ledger.request WHERE id = ANY (ARRAY(SELECT unnest(duplicate_ids) INTERSECT SELECT unnest(new_ids)));
         new_ids := ARRAY(SELECT new_id FROM unnest(new_ids) new_id WHERE new_id <> ALL (duplicate_ids));
     END IF;
 
-    INSERT INTO ledger.subject_index (request, search_hash)
-    SELECT DISTINCT submission.id, unnest(submission.search_hashes) FROM unnest(submissions) submission
-    -- The first condition skips the array search if all requests are new.
-    WHERE cardinality(new_ids) = cardinality(ids) OR submission.id = ANY (new_ids);
-
-    IF has_messages THEN
-        INSERT INTO ledger.message (request, ciphertext)
-        SELECT submission.id, submission.message FROM unnest(submissions) submission
-        WHERE submission.message IS NOT NULL AND submission.id = ANY (new_ids)
-        ON CONFLICT DO NOTHING;
-    END IF;
-
-    IF actor IS NOT NULL THEN
-        PERFORM ledger.append_audit_entry(stored.id, actor, CASE WHEN submissions[array_position(ids, stored.id)].self_approvable
-            THEN '{"act": "file", "details": {"selfApproval": true}}'::jsonb ELSE '{"act": "file"}' END)
-        FROM unnest(new_ids) stored (id) ORDER BY array_position(ids, stored.id);
-    END IF;
-
-    IF is_plain_erasure AND NOT ledger.has_legal_holds() THEN
-        -- Equivalent to ledger.create_steps, without its function calls for each step.
-        current_timeline := ledger.timeline();
-        INSERT INTO ledger.step (request, queue, state, deadline, received_at, timeline)
-        SELECT r.id, q.id, CASE r.state WHEN 'open' THEN 'ready' ELSE 'parked' END, r.deadline, r.received_at, current_timeline
-        FROM ledger.request r CROSS JOIN unnest(queues) q (id) WHERE r.id = ANY (new_ids);
+    IF has_repeatable THEN
+        new_ids := ledger.start_or_absorb(submissions, new_ids, targets, queues, actor);
     ELSE
-        new_options := ARRAY(SELECT submissions[array_position(ids, stored.id)].options FROM unnest(new_ids) stored (id));
-        PERFORM ledger.create_steps(new_ids, new_options, targets, queues);
-        PERFORM ledger.apply_options(new_ids, new_options);
+        PERFORM ledger.start_requests(submissions, new_ids, targets, queues, actor);
     END IF;
     IF has_exports THEN
         PERFORM ledger.index_access_requests(new_ids);
@@ -138,6 +111,56 @@ CREATE OR REPLACE FUNCTION desk.submit_requests(submissions shared.submission[],
 RETURNS TABLE (number integer, result text, request uuid)
 LANGUAGE sql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM gateway.submit_requests(submissions, targets, actor)
+$$;
+
+-- Completes the just inserted rows of `new_ids`, which are among `submissions`: stores their search hashes, messages,
+-- audit entries and steps. `queues` has the erasure queue of each of `targets`.
+CREATE OR REPLACE FUNCTION ledger.start_requests(
+    submissions shared.submission[], new_ids uuid[], targets shared.target[], queues integer[], actor text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
+DECLARE
+    ids uuid[];
+    new_options jsonb[];
+    has_messages boolean;
+    is_plain_erasure boolean;
+    current_timeline integer;
+BEGIN
+    SELECT array_agg(submission.id), count(submission.message) > 0,
+           bool_and(submission.kind = 'deletion' AND submission.options IS NULL)
+               AND NOT EXISTS (SELECT FROM unnest(targets) t WHERE 'erase' <> ALL (t.operations))
+    INTO ids, has_messages, is_plain_erasure FROM unnest(submissions) submission;
+
+    INSERT INTO ledger.subject_index (request, search_hash)
+    SELECT DISTINCT submission.id, unnest(submission.search_hashes) FROM unnest(submissions) submission
+    -- The first condition skips the array search if all requests are new.
+    WHERE cardinality(new_ids) = cardinality(ids) OR submission.id = ANY (new_ids);
+
+    IF has_messages THEN
+        INSERT INTO ledger.message (request, ciphertext)
+        SELECT submission.id, submission.message FROM unnest(submissions) submission
+        WHERE submission.message IS NOT NULL AND submission.id = ANY (new_ids)
+        ON CONFLICT DO NOTHING;
+    END IF;
+
+    IF actor IS NOT NULL THEN
+        PERFORM ledger.append_audit_entry(stored.id, actor, CASE WHEN submissions[array_position(ids, stored.id)].self_approvable
+            THEN '{"act": "file", "details": {"selfApproval": true}}'::jsonb ELSE '{"act": "file"}' END)
+        FROM unnest(new_ids) stored (id) ORDER BY array_position(ids, stored.id);
+    END IF;
+
+    IF is_plain_erasure AND NOT ledger.has_legal_holds() THEN
+        -- Equivalent to ledger.create_steps, without its function calls for each step.
+        current_timeline := ledger.timeline();
+        INSERT INTO ledger.step (request, queue, state, deadline, received_at, timeline)
+        SELECT r.id, q.id, CASE r.state WHEN 'open' THEN 'ready' ELSE 'parked' END, r.deadline, r.received_at, current_timeline
+        FROM ledger.request r CROSS JOIN unnest(queues) q (id) WHERE r.id = ANY (new_ids);
+    ELSE
+        new_options := ARRAY(SELECT submissions[array_position(ids, stored.id)].options FROM unnest(new_ids) stored (id));
+        PERFORM ledger.create_steps(new_ids, new_options, targets, queues);
+        PERFORM ledger.apply_options(new_ids, new_options);
+    END IF;
+END
 $$;
 
 -- Creates the steps of new requests. `options` is parallel to `request_ids`, and `queues` has the erasure queue of each

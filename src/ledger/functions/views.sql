@@ -13,7 +13,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         'extended_to', r.extended_to, 'extension_reason', r.extension_reason, 'fetch_by', ledger.export_expiry(r),
         'extension_notice_at', ledger.extension_notice_time(r.id),
         'assignee', r.assignee, 'note_count', cardinality(r.notes),
-        'awaited_access', ledger.awaited_access(r),
+        'awaited_access', ledger.awaited_access(r), 'submitter', coalesce(r.submitter, ledger.logged_submitter(r.id)),
         'waiting_for', ledger.waiting_for(r), 'purposes', ledger.purposes_of(r.kind, r.purposes), 'source', nullif(r.source, 'portal'),
         'portal_opt_out', nullif(r.source = 'portal', false),
         'appeal', ledger.appeal_view(r.id), 'manual_work', CASE r.state WHEN 'in-review' THEN ledger.manual_work(r) END,
@@ -29,12 +29,22 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         'id', c.id, 'kind', c.kind, 'regimes', to_jsonb(c.regimes), 'channel', c.channel, 'state', c.state,
         'received_at', c.received_at, 'acknowledge_by', c.acknowledge_by, 'answer_by', c.answer_by,
         'extended_to', c.extended_to, 'extension_reason', c.extension_reason, 'closed_at', c.closed_at,
-        'notices', ledger.format_notices(c.id),
+        'notices', ledger.format_notices(c.id), 'submitter', coalesce(c.submitter, ledger.logged_submitter(c.id)),
+        'already_erased_at', CASE WHEN c.kind = 'deletion' AND c.state = 'nobody-found' THEN ledger.earlier_erasure_time(c) END,
         'appeal', ledger.appeal_view(c.id), 'manual_work', c.decision -> 'manual_work',
         'purposes', ledger.purposes_of(c.kind, c.purposes), 'source', nullif(c.source, 'portal'),
         'portal_opt_out', nullif(c.source = 'portal', false), 'decision', c.decision))
         || jsonb_build_object('steps', ledger.with_overdue_residue(c.steps))
     FROM ledger.closed c WHERE c.id = request_id
+$$;
+
+-- Returns who submitted a request that has no `submitter`, if the audit log shows it: for staff and for the portal.
+CREATE OR REPLACE FUNCTION ledger.logged_submitter(request_id uuid) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+BEGIN
+    RETURN (SELECT max(CASE e.entry::jsonb ->> 'act' WHEN 'file' THEN e.entry::jsonb ->> 'by' WHEN 'verify-mailbox' THEN 'portal' END)
+            FROM ledger.audit_entry e WHERE e.request = request_id);
+END
 $$;
 
 -- Returns gateway.view of a request (null if it does not exist), plus what the desk's request page needs:

@@ -144,13 +144,9 @@ async fn rejects_unauthenticated_and_unauthorized_callers() {
             .submit(None, &submission)
             .await;
         assert_eq!(accepted.status, 201);
-        assert_eq!(
-            reader
-                .get(&format!("/v1/requests/{}", accepted.id()))
-                .await
-                .status,
-            200
-        );
+        // The verb `get` by itself reads only the caller's own requests.
+        let path = format!("/v1/requests/{}", accepted.id());
+        assert_eq!(reader.get(&path).await.status, 404);
         // The OpenAPI document holds no personal data and needs no authentication.
         let document = anonymous.get("/openapi.json").await;
         assert_eq!(document.status, 200);
@@ -214,8 +210,9 @@ async fn rejects_unauthenticated_and_unauthorized_callers() {
         );
         fixture.kube.set_mode(ApiServerMode::Failing);
         let path = format!("/v1/requests/{}/withdraw", accepted.id());
+        // No decision about this token is cached.
         let response = gateway
-            .client("reader-token")
+            .client("officer-token")
             .post(&path, &Value::Null)
             .await;
         assert_eq!(

@@ -47,7 +47,9 @@ async fn requests_of_one_data_subject_have_an_order_and_count_once() {
             [&json!(200), &json!(deletion)]
         );
         // This caller must not learn of the request.
-        assert_eq!(import(&mut form, &row).await["status"], 201);
+        let own = import(&mut form, &row).await;
+        assert_eq!(own["status"], 201);
+        assert_eq!(import(&mut form, &row).await["id"], own["id"]);
 
         let mut ids = BTreeSet::new();
         for email in ["Bo@x.example", "bo@X.example"] {
@@ -56,6 +58,38 @@ async fn requests_of_one_data_subject_have_an_order_and_count_once() {
             ids.insert(form.submit(None, &signal).await.id());
         }
         assert_eq!(ids.len(), 1);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn opt_out_counts_once_in_any_spelling_and_again_after_an_opt_in() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        fixture.kube.grant("ada", &["create", "update", "lookup"]);
+        fixture.kube.grant("form", &["create"]);
+        let gateway = fixture.start_gateway(&[]).await;
+        let (mut ada, mut form) = (gateway.client("ada-token"), gateway.client("form-token"));
+        let opt_out = |email: &str| request_of("opt-out", email);
+        let subjects = |email: &str| json!({"subjects": [{"email": email}]});
+
+        let id = form.submit(Some("first"), &opt_out("zo\u{eb}@x.example")).await.id();
+        for email in ["Zo\u{eb}@X.example", "ZOE\u{308}@x.example", "zo\u{eb}\u{ff20}x.example"] {
+            let repeated = form.submit(None, &opt_out(email)).await;
+            assert_eq!((repeated.status, &repeated.body["id"]), (200, &json!(id)), "{email}");
+            assert_eq!(import(&mut form, &opt_out(email)).await["id"], id, "{email}");
+            let lookup = ada.post("/v1/lookups", &subjects(email)).await.body;
+            assert_eq!(lookup["results"][0]["optedOut"], json!(["sale", "advertising"]), "{email}");
+        }
+
+        let email = "Zo\u{eb}@X.example";
+        let close = format!("SELECT ledger.close_requests('{{{id}}}', 'closed')");
+        fixture.superuser().await.batch_execute(&close).await.unwrap();
+        let opt_in = json!({"identifiers": opt_out(email)["identifiers"], "purposes": ["sale", "advertising"]});
+        assert_eq!(ada.post("/v1/opt-ins", &opt_in).await.status, 204);
+        assert_eq!(form.submit(None, &opt_out(email)).await.status, 201);
+        let lookup = ada.post("/v1/lookups", &subjects(email)).await.body;
+        assert_eq!(lookup["results"][0]["optedOut"], json!(["sale", "advertising"]));
     })
     .await;
 }
@@ -117,7 +151,7 @@ async fn holds_and_opt_outs_follow_an_address_under_another_name() {
 
         let hold = json!({"identifiers": {"email": "held@x.example"}, "basis": "regulatory", "reference": "R-5", "incomplete": true});
         ada.post("/v1/holds", &hold).await.id();
-        let deletion = json!({"kind": "deletion", "identifiers": {"customerId": "2", "loginEmail": "held@x.example"}});
+        let deletion = json!({"kind": "deletion", "identifiers": {"customerId": "2", "loginEmail": "Held\u{ff20}X.example"}});
         let id = ada.submit(None, &deletion).await.id();
         assert_eq!(ada.get(&format!("/v1/requests/{id}")).await.body["waitingFor"], "hold");
     })

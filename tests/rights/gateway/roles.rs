@@ -105,3 +105,77 @@ async fn form_only_submits_and_reads_and_each_denial_names_a_role_that_helps() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn form_reads_and_appeals_only_its_own_requests() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let roles = chart_roles();
+        for (role, verbs) in &roles {
+            let verbs: Vec<&str> = verbs.iter().map(String::as_str).collect();
+            fixture.kube.grant(role, &verbs);
+        }
+        fixture.kube.grant("other-form", &["create", "get"]);
+        let gateway = fixture.start_gateway(&[]).await;
+        let mut form = gateway.client("domicile-requests-token");
+        let mut other = gateway.client("other-form-token");
+        let mut lead = gateway.client("domicile-desk-lead-token");
+        let path_of = |id: &str| format!("/v1/requests/{id}");
+        let request = deletion_request("c-1");
+        let own = path_of(&form.submit(Some("key"), &request).await.id());
+        let by_staff = path_of(&lead.submit(None, &deletion_request("c-2")).await.id());
+
+        let unknown = other.get(&path_of(&uuid::Uuid::nil().to_string())).await;
+        assert!(
+            unknown.text.contains("ClusterRole domicile-casework"),
+            "{unknown:?}"
+        );
+        let refusal = json!({"reason": "not-verifiable"});
+        for is_closed in [false, true] {
+            if is_closed {
+                let refused = lead.post(&format!("{own}/refuse"), &refusal).await;
+                assert_eq!(refused.status, 200, "{refused:?}");
+            }
+            assert_eq!(form.get(&own).await.status, 200);
+            assert_eq!(form.submit(Some("key"), &request).await.status, 200);
+            let hidden = other.get(&own).await;
+            assert_eq!((hidden.status, &hidden.body), (404, &unknown.body));
+        }
+        for (role, verbs) in &roles {
+            if role != "domicile-requests" && verbs.contains(&"get".to_owned()) {
+                let mut client = gateway.client(&format!("{role}-token"));
+                assert_eq!(client.get(&own).await.status, 200, "{role}");
+            }
+        }
+        assert_eq!(other.submit(Some("key"), &request).await.status, 201);
+
+        let appeal = json!({"identifiers": request["identifiers"]});
+        let appeal_path = format!("{own}/appeal");
+        let hidden = other.post(&appeal_path, &appeal).await;
+        assert_eq!((hidden.status, &hidden.body), (404, &unknown.body));
+        let appeal_id = lead.post(&appeal_path, &appeal).await.id();
+        assert_eq!(form.post(&appeal_path, &appeal).await.status, 409);
+        assert_eq!(
+            lead.post(&format!("{}/withdraw", path_of(&appeal_id)), &json!({}))
+                .await
+                .status,
+            200
+        );
+        let own_appeal = path_of(&form.post(&appeal_path, &appeal).await.id());
+        assert_eq!(form.post(&appeal_path, &appeal).await.status, 200);
+        assert_eq!(form.get(&own_appeal).await.status, 200);
+
+        // The previous release recorded only staff, in the audit log.
+        let forget =
+            "UPDATE ledger.request SET submitter = NULL; UPDATE ledger.closed SET submitter = NULL";
+        fixture
+            .superuser()
+            .await
+            .batch_execute(forget)
+            .await
+            .unwrap();
+        assert_eq!(form.get(&own).await.status, 200);
+        assert_eq!(form.get(&by_staff).await.status, 404);
+    })
+    .await;
+}

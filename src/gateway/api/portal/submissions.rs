@@ -27,7 +27,8 @@ use crate::problem::{Fault, Problem, ProblemKind};
 use crate::strict_json::{FieldReader, parse_body};
 use crate::validate::{SubmissionMode, validate_submission, wire_name};
 
-/// The scope of all visitors' idempotency keys. The names of callers contain a slash.
+/// The submitter of all visitors' requests, and the scope of their idempotency keys. The
+/// names of callers contain a slash.
 const CALLER: &str = "portal";
 
 /// A request for the verified address.
@@ -208,6 +209,7 @@ async fn store(visit: &Visit, mut submission: Submission, key: &str) -> Result<U
         &gateway.settings.keyring(),
     )?;
     prepared.encrypted.may_repeat = prepared.submission.options.mailbox_verified;
+    prepared.encrypted.submitter = Some(CALLER.into());
     let labels = SubmissionLabels::new(&prepared.submission, prepared.deadlines.governing);
     let (id, deadline) = (prepared.submission.id, Instant::now() + SUBMISSION_TIMEOUT);
     let (outcome, result) = match gateway
