@@ -173,12 +173,21 @@ fn describe_result(
         ""
     };
     let (template, text) = match (&outcome.conclusion, view.kind) {
-        (NoMatch, _) => (
-            "nobody-found",
-            "We searched our systems and found no personal data that matches the information you provided. If we may know you by \
-             another email address, phone number or account number, please send it to us and we will search again."
-                .to_owned(),
-        ),
+        (NoMatch, _) => {
+            let (template, result) = match view.already_erased_at {
+                // The data subject has been told of that deletion, which this letter must not contradict.
+                Some(at) => {
+                    let day = format_long_date(local_date(view, at));
+                    ("deletion", format!("We deleted your personal data on {day}, at your earlier request. We searched our systems again and found no new data"))
+                }
+                None => ("nobody-found", "We searched our systems and found no personal data".to_owned()),
+            };
+            let text = format!(
+                "{result} that matches the information you provided. If we may know you by another email address, phone number or \
+                 account number, please send it to us and we will search again."
+            );
+            (template, text)
+        }
         (Expired, _) => (
             "expired",
             "We prepared a copy of your personal data, but its delivery was not confirmed before it expired, and we have deleted that \
