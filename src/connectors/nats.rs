@@ -41,7 +41,6 @@ use self::connection::NatsConnection;
 use self::jetstream::EraseCounts;
 use self::stream::{ResidueState, StreamInfo};
 use self::subjects::{SubjectFilters, SubjectTemplates, matches};
-use crate::templates::erase_if_accepted;
 use domicile_erasure::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
     residue_or_unbounded,
@@ -404,11 +403,8 @@ impl Connector for NatsConnector {
         subjects: &'a [Subject<'a>],
         guards: ErasureGuards<'a>,
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        erase_if_accepted(
-            self.subjects.find_overmatches(),
-            guards,
-            self.erase(subjects),
-        )
+        let overmatches = &self.subjects.overmatches;
+        overmatches.erase(self, subjects, guards).boxed()
     }
 
     fn probe<'a>(
@@ -429,6 +425,16 @@ impl Connector for NatsConnector {
         self.limits
             .with_timeout_message(self.export_subject(subject, writer), timeout_message)
             .boxed()
+    }
+
+    fn export_guarded<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        guards: ErasureGuards<'a>,
+        writer: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        let overmatches = &self.subjects.overmatches;
+        overmatches.export(self, subject, guards, writer).boxed()
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {

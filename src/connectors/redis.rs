@@ -50,7 +50,7 @@ use self::keyspace::{KeyCounts, KeyOperation, SubjectKeys};
 use self::residue_state::{ErasureCheckpoint, MAX_RECHECK_DELAY};
 use self::server_info::ServerInfo;
 use self::shards::{Shard, confirm_shards};
-use crate::templates::{IdentifierGuard, Template, erase_if_accepted, expand_templates};
+use crate::templates::{IdentifierGuard, KeyKind, OvermatchGuard, Template, expand_templates};
 use domicile_erasure::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
     merge_results,
@@ -75,6 +75,7 @@ pub struct RedisConnector {
     templates: Vec<Template>,
     /// Rejects identifiers that could match another data subject's keys.
     guard: IdentifierGuard,
+    overmatches: OvermatchGuard,
     /// The target's `residueDays`: how long erased data is declared to remain in files and backups.
     residue: Option<Residue>,
     limits: ConnectorLimits,
@@ -101,6 +102,7 @@ impl RedisConnector {
             login: target.login.clone(),
             is_declared_managed: matches!(target.system, System::Redis { managed: true, .. }),
             guard: IdentifierGuard::from_templates(&templates),
+            overmatches: OvermatchGuard::from_templates(&templates, KeyKind::RedisKey),
             templates,
             residue: declared_residue(target),
             limits,
@@ -310,7 +312,7 @@ impl Connector for RedisConnector {
         subjects: &'a [Subject<'a>],
         guards: ErasureGuards<'a>,
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        erase_if_accepted(self.find_overmatches(), guards, self.erase(subjects))
+        self.overmatches.erase(self, subjects, guards).boxed()
     }
 
     fn probe<'a>(
@@ -327,6 +329,17 @@ impl Connector for RedisConnector {
         to: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         self.export_subject(subject, to).boxed()
+    }
+
+    fn export_guarded<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        guards: ErasureGuards<'a>,
+        writer: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        self.overmatches
+            .export(self, subject, guards, writer)
+            .boxed()
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {

@@ -49,7 +49,7 @@ use self::listing::SubjectObjects;
 use self::probe::{ProbeStop, probe_objects};
 use self::probe_result::BucketState;
 use self::replication::ReplicationStatus;
-use crate::templates::erase_if_accepted;
+use crate::templates::OvermatchGuard;
 use domicile_api::object_storage::Provider;
 use domicile_buckets::{BucketError, BucketSettings, ObjectStoreClient, Setting};
 use domicile_erasure::connector::{
@@ -74,6 +74,7 @@ pub struct S3Connector {
     credentials: PathBuf,
     login: TargetLogin,
     templates: Vec<ObjectKeyTemplate>,
+    overmatches: OvermatchGuard,
     /// The target's `residueDays`: how long erased data is declared to remain in files and backups.
     residue: Option<Residue>,
     limits: ConnectorLimits,
@@ -98,11 +99,14 @@ impl S3Connector {
             .objects
             .iter()
             .map(|text| ObjectKeyTemplate::parse(text, false));
+        let templates: Vec<_> = prefixes.chain(objects).collect::<anyhow::Result<_>>()?;
+        let overmatches = templates.iter().flat_map(ObjectKeyTemplate::overmatches);
         Ok(Self {
             config: config.clone(),
             credentials: credentials.join(&target.name),
             login: target.login.clone(),
-            templates: prefixes.chain(objects).collect::<anyhow::Result<_>>()?,
+            overmatches: OvermatchGuard(overmatches.collect()),
+            templates,
             residue: declared_residue(target),
             limits,
             erase_client: CachedClient::default(),
@@ -309,7 +313,7 @@ impl Connector for S3Connector {
         subjects: &'a [Subject<'a>],
         guards: ErasureGuards<'a>,
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        erase_if_accepted(self.find_overmatches(), guards, self.erase(subjects))
+        self.overmatches.erase(self, subjects, guards).boxed()
     }
 
     fn probe<'a>(
@@ -326,6 +330,17 @@ impl Connector for S3Connector {
         writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         self.export_subject(subject, writer).boxed()
+    }
+
+    fn export_guarded<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        guards: ErasureGuards<'a>,
+        writer: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        self.overmatches
+            .export(self, subject, guards, writer)
+            .boxed()
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {

@@ -10,7 +10,7 @@
 //! - `Template` is a parsed template, and `KeyPattern` is its expansion for one data subject.
 //! - `IdentifierGuard` rejects the identifiers that could match another data subject's keys.
 //! - `PatternIndex` finds the data subjects that own a key.
-//! - The child module `overmatch` reports templates that are too broad even with a valid
+//! - The child module `overmatch` guards against templates that are too broad even with a valid
 //!   identifier.
 
 mod overmatch;
@@ -26,7 +26,7 @@ use domicile_requests::identifier_variants;
 use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
-pub use self::overmatch::{KeyKind, erase_if_accepted, find_longer_identifier};
+pub use self::overmatch::{KeyKind, Overmatch, OvermatchGuard};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Segment {
@@ -314,13 +314,7 @@ impl IdentifierGuard {
             .chars()
             .find(|c| self.separators.contains(c) && !(is_uuid && *c == '-'));
         if let Some(separator) = separator {
-            return Err(TargetError::new(
-                FailureReason::Identifier,
-                format!(
-                    "the request's {name} contains {separator:?}, which this target's key or subject templates use as a separator, so it \
-                     could match another data subject's data; erase this data subject from the target manually"
-                ),
-            ));
+            return Err(separator_error(name, &separator.to_string()));
         }
         // With `a:{id}:*` and `a:b:{id}`, the identifier `b` would match all keys of the second
         // template.
@@ -341,6 +335,14 @@ impl IdentifierGuard {
         }
         Ok(())
     }
+}
+
+fn separator_error(name: &str, separator: &str) -> TargetError {
+    let message = format!(
+        "the request's {name} contains '{separator}', which this target's key or subject templates use as a separator, so it could \
+         match another data subject's data; erase this data subject from the target manually"
+    );
+    TargetError::new(FailureReason::Identifier, message)
 }
 
 /// A template expanded for one data subject, stored as the literal parts between its wildcards.

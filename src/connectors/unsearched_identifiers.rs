@@ -87,8 +87,17 @@ impl Connector for UnsearchedReporter {
         subject: Subject<'a>,
         writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        self.export_guarded(subject, ErasureGuards::default(), writer)
+    }
+
+    fn export_guarded<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        guards: ErasureGuards<'a>,
+        writer: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         async move {
-            let mut evidence = self.inner.export(subject, writer).await?;
+            let mut evidence = self.inner.export_guarded(subject, guards, writer).await?;
             self.annotate(subject, &mut evidence);
             Ok(evidence)
         }

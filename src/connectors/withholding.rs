@@ -67,6 +67,7 @@ impl WithholdingConnector {
     async fn export_filtered(
         &self,
         subject: Subject<'_>,
+        guards: ErasureGuards<'_>,
         writer: &mut dyn ExportWriter,
     ) -> Result<Evidence, TargetError> {
         // Read for every export, so that a renamed column is not disclosed under its new name.
@@ -82,7 +83,8 @@ impl WithholdingConnector {
             redactor: Redactor::new(self.layout == Layout::Keys),
             secrets: SecretRedactor::new(&self.layout, &disclosed, subject.identifiers),
         };
-        let mut evidence = self.inner.export(subject, &mut filter).await?;
+        let export = self.inner.export_guarded(subject, guards, &mut filter);
+        let mut evidence = export.await?;
         let mut withheld = filter.secrets.counts;
         for (entry, count) in filter.redactor.counts {
             *withheld.entry(entry.to_owned()).or_default() += count;
@@ -135,7 +137,16 @@ impl Connector for WithholdingConnector {
         subject: Subject<'a>,
         writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
-        self.export_filtered(subject, writer).boxed()
+        self.export_guarded(subject, ErasureGuards::default(), writer)
+    }
+
+    fn export_guarded<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        guards: ErasureGuards<'a>,
+        writer: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        self.export_filtered(subject, guards, writer).boxed()
     }
 
     fn table_columns<'a>(

@@ -174,6 +174,17 @@ pub trait Connector: Send + Sync {
         writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>>;
 
+    /// Like [`Self::export`], but applies the accepted omissions of `guards`. Without one, it fails where a
+    /// pattern or a shared document would disclose other people's data.
+    fn export_guarded<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        _guards: ErasureGuards<'a>,
+        writer: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        self.export(subject, writer)
+    }
+
     /// Returns the connector that this one wraps. Resolutions, opt-outs and corrections are
     /// forwarded to it by default.
     fn inner(&self) -> Option<&dyn Connector> {

@@ -48,14 +48,14 @@ impl<'a> ErasureGuards<'a> {
         self.held.iter().enumerate().map(item).collect()
     }
 
-    /// Fails unless an administrator has accepted `omission`, which reports a rule that erases too much.
+    /// Fails unless an administrator has accepted `omission`, which reports a rule that matches too much.
     pub fn check_accepted(&self, omission: &Finding) -> Result<(), TargetError> {
         let mut accepted = self.accepted_omissions.iter();
         if accepted.any(|name| omission.matches_acceptance(name)) {
             return Ok(());
         }
         let message = format!(
-            "the erasure waits for the omission `{}`: {}",
+            "the request waits for the omission `{}`: {}",
             omission.name(),
             omission.detail
         );

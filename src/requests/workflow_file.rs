@@ -253,6 +253,14 @@ struct WorkflowFile {
 }
 
 impl Workflow {
+    /// Returns the names of the omissions that are accepted for `target`.
+    #[must_use]
+    pub fn accepted_omissions_of(&self, target: &str) -> Vec<&str> {
+        let entries = self.accepted_omissions.iter();
+        let accepted = entries.filter(|entry| entry.target == target);
+        accepted.map(|entry| entry.omission.as_str()).collect()
+    }
+
     /// Returns the names and settings of the manual targets.
     pub fn manual_targets(&self) -> impl Iterator<Item = (&str, &ManualTarget)> {
         let targets = self.targets.iter();

@@ -10,6 +10,7 @@ pub mod kafka;
 pub mod kafka_client;
 mod kafka_login;
 mod kafka_topics;
+mod key_patterns;
 mod letter_case;
 pub mod login_fixture;
 pub mod mongodb;

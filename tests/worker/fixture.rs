@@ -400,6 +400,9 @@ pub fn workflow_config(ledger_port: u16, targets: &serde_json::Value) -> serde_j
     let accepted = ["checker.effects", CHECKER_TRIGGER_OMISSION].map(|omission| {
         serde_json::json!({"target": "shop", "omission": omission, "reason": "NobodyInIt"})
     });
+    let mut accepted = accepted.to_vec();
+    // No customer ID contains a colon.
+    accepted.push(serde_json::json!({"target": "cache", "omission": "session:{customerId}:*", "reason": "NobodyInIt"}));
     serde_json::json!({
         "revision": 1, "acceptedOmissions": accepted,
         "name": WORKFLOW, "namespace": "n", "regimes": ["eu-gdpr"], "identifiers": ["customerId", "email"],

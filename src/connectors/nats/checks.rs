@@ -30,7 +30,7 @@ impl NatsConnector {
                     .await?,
             );
         }
-        findings.extend(self.subjects.find_overmatches());
+        findings.extend(self.subjects.overmatches.findings());
         match connection.list_streams().await {
             Ok(streams) => findings.extend(check_related_streams(
                 &stream,

@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 
 use anyhow::ensure;
 
-use crate::templates::{IdentifierGuard, KeyKind, Template, expand_templates};
+use crate::templates::{IdentifierGuard, KeyKind, OvermatchGuard, Template, expand_templates};
 use domicile_requests::identifier_variants::trim;
-use domicile_requests::model::{Finding, Identifiers};
+use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// One data subject's NATS subject filters, each with the index of its rule. Filters may contain
@@ -27,6 +27,7 @@ pub struct SubjectTemplates {
     /// The same templates as in `rules`, parsed for substituting identifiers.
     templates: Vec<Template>,
     guard: IdentifierGuard,
+    pub overmatches: OvermatchGuard,
     /// Names of the identifiers that the templates require.
     identifier_names: Vec<String>,
 }
@@ -111,9 +112,11 @@ impl SubjectTemplates {
             });
             templates.collect::<anyhow::Result<Vec<_>>>()
         };
+        let templates = parse(to_glob)?;
         Ok(Self {
             rules,
-            templates: parse(to_glob)?,
+            overmatches: OvermatchGuard::from_templates(&templates, KeyKind::NatsSubject),
+            templates,
             guard: IdentifierGuard::from_templates(&parse(without_wildcards)?),
             identifier_names: names,
         })
@@ -165,12 +168,6 @@ impl SubjectTemplates {
             filters.insert((rule_index, filter));
         }
         Ok(filters)
-    }
-
-    /// Reports the templates that can also match other data subjects' messages.
-    pub fn find_overmatches(&self) -> impl Iterator<Item = Finding> {
-        let templates = self.templates.iter();
-        templates.filter_map(|template| template.find_overmatch(KeyKind::NatsSubject))
     }
 
     /// Returns the first template that cannot match any message of a stream with these subjects.

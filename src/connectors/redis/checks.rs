@@ -12,7 +12,6 @@ use super::error::classify_error;
 use super::residue_state::MAX_RECHECK_DELAY;
 use super::server_info::ServerInfo;
 use super::shards::Shard;
-use crate::templates::KeyKind;
 use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
@@ -48,13 +47,8 @@ impl RedisConnector {
                 }
             }
         }
-        findings.extend(self.find_overmatches());
+        findings.extend(self.overmatches.findings());
         Ok(findings)
-    }
-
-    pub(super) fn find_overmatches(&self) -> impl Iterator<Item = Finding> {
-        let templates = self.templates.iter();
-        templates.filter_map(|template| template.find_overmatch(KeyKind::RedisKey))
     }
 
     /// Tries each command that an erasure needs, on keys with a random identifier.

@@ -8,7 +8,6 @@ use super::S3Connector;
 use super::bucket_config::{
     BucketReplication, find_obstacle, find_replication, noncurrent_expiration_days,
 };
-use super::key_templates::ObjectKeyTemplate;
 use super::probe_result::MAX_LOCK_WAIT_DAYS;
 use domicile_buckets::{
     BucketError, BucketSettings, ObjectPath, ObjectStoreClient, ProviderTerms, Setting,
@@ -18,11 +17,6 @@ use domicile_requests::model::{Finding, Severity};
 use domicile_shared::target_error::TargetError;
 
 impl S3Connector {
-    pub(super) fn find_overmatches(&self) -> impl Iterator<Item = Finding> {
-        let templates = self.templates.iter();
-        templates.filter_map(ObjectKeyTemplate::find_overmatch)
-    }
-
     /// Checks the permissions and, if they are sufficient, the bucket's settings.
     pub(super) async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
         let store = self.open_store(&self.probe_client).await?;
@@ -85,7 +79,7 @@ impl S3Connector {
         store: &ObjectStoreClient,
         settings: &BucketSettings,
     ) -> Vec<Finding> {
-        let mut findings: Vec<Finding> = self.find_overmatches().collect();
+        let mut findings: Vec<Finding> = self.overmatches.findings().collect();
         if let Some(bucket_region) = &settings.region
             && store.is_s3()
             && *bucket_region != self.config.signing_region

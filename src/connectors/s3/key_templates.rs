@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
-use crate::templates::{find_longer_identifier, identifier_combinations};
+use crate::templates::{Overmatch, identifier_combinations};
 use domicile_buckets::ObjectPath;
-use domicile_requests::model::{Finding, Identifiers};
+use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// A template for a key prefix or a complete object key.
@@ -78,12 +78,13 @@ impl ObjectKeyTemplate {
         std::iter::once(self.head.as_str()).chain(parts).collect()
     }
 
-    /// Reports a prefix that can also match other data subjects' objects.
-    #[must_use]
-    pub fn find_overmatch(&self) -> Option<Finding> {
-        let (identifier, after) = self.parts.last().filter(|_| self.is_prefix)?;
-        let longer = format!("ada{after}lovelace");
-        find_longer_identifier("prefix", &self.text, identifier, (after, &longer))
+    /// Returns the ways in which a prefix can match other data subjects' objects.
+    pub fn overmatches(&self) -> impl Iterator<Item = Overmatch> {
+        let parts = self.parts.iter().filter(|_| self.is_prefix);
+        parts.map(|(name, after)| {
+            let longer = format!("ada{after}lovelace");
+            Overmatch::longer_identifier("prefix", &self.text, name, (after, &longer))
+        })
     }
 
     /// Returns the key or prefix in which every placeholder is `identifier`.
@@ -249,24 +250,6 @@ mod tests {
             ObjectKeyTemplate::parse("a/{id}", true).is_err()
                 && ObjectKeyTemplate::parse("a/{id}", false).is_ok()
         );
-    }
-
-    #[test]
-    fn prefix_that_matches_other_subjects_blocks_erasures() {
-        let finding = |text: &str, is_prefix| {
-            ObjectKeyTemplate::parse(text, is_prefix)
-                .unwrap()
-                .find_overmatch()
-        };
-        let detail = finding("avatars/{userName}.", true).unwrap().detail;
-        assert!(detail.contains("also matches the data of 'ada.lovelace'"));
-        assert!(
-            finding("thumbs/{customerId}_", true)
-                .unwrap()
-                .blocks_erasure
-        );
-        assert!(finding("avatars/{userName}.png", false).is_none());
-        assert!(finding("uploads/{userName}/", true).is_none());
     }
 
     #[test]

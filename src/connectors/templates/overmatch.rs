@@ -1,22 +1,21 @@
-//! Reports configured key templates, such as `*:{customerId}`, that can match other data subjects'
-//! keys even with a valid identifier. The Redis, NATS and S3 connectors return the findings from their
-//! configuration checks. Each blocks erasures until the template is corrected or accepted.
+//! Keeps erasures and exports from using a key template that can match other data subjects' keys. The
+//! Redis, NATS and S3 connectors refuse such a request until the template is corrected or accepted.
 //!
-//! The findings are derived from the template alone. Stored keys are never inspected, because only
-//! the application knows what their names mean.
+//! Only the template and the request's identifiers decide. Stored keys are never inspected, because
+//! only the application knows what their names mean.
 
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
+use uuid::Uuid;
 
-use super::{Segment, Template};
-use crate::{SubjectResults, TargetError};
+use super::{Segment, Template, separator_error};
+use crate::{Connector, ExportWriter, Subject, SubjectResults, TargetError, merge_results};
 use domicile_erasure::guards::ErasureGuards;
 use domicile_erasure::row_keys::is_id_column;
 use domicile_requests::evidence::Evidence;
+use domicile_requests::identifier_variants::{is_email_address, trim};
 use domicile_requests::model::{Finding, Severity};
 
-/// The characters besides letters and digits that occur in IDs, usernames and email addresses.
-const IDENTIFIER_PUNCTUATION: &str = ".-_+@";
+/// The characters besides letters and digits that are common in usernames and email addresses.
+const NAME_PUNCTUATION: &str = ".-_+@";
 
 /// How a target structures its keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,10 +26,156 @@ pub enum KeyKind {
     NatsSubject,
 }
 
-impl Template {
-    /// Reports a template that can match the keys of other data subjects or other entities.
+/// One way in which a template can match other people's data.
+pub struct Overmatch {
+    omission: Finding,
+    /// `None` if the template matches too much with any identifier.
+    placeholder: Option<OpenPlaceholder>,
+}
+
+/// A placeholder that a wildcard can extend to a longer identifier, if that contains `delimiter`.
+struct OpenPlaceholder {
+    name: String,
+    delimiter: String,
+}
+
+impl OpenPlaceholder {
+    fn is_delimiter_common(&self) -> bool {
+        let is_common = |c: char| c.is_alphanumeric() || NAME_PUNCTUATION.contains(c);
+        self.delimiter.chars().all(is_common)
+    }
+
+    /// Returns whether a number implies that no other value extends it. The login `12` does not,
+    /// because `12.monkeys` can be one too.
+    fn delimits_numbers(&self) -> bool {
+        !is_digits(&self.delimiter) && (is_id_column(&self.name) || !self.is_delimiter_common())
+    }
+
+    /// Returns whether the form of `value` rules out a longer identifier that contains it.
+    fn delimits(&self, value: &str) -> bool {
+        Uuid::try_parse(value).is_ok()
+            || is_digits(value.trim_start_matches('+')) && self.delimits_numbers()
+            || is_email_address(value) && !self.is_delimiter_common()
+    }
+}
+
+fn is_digits(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+impl Overmatch {
+    /// Describes a template in which only `delimiter` separates the identifier `name` from arbitrary
+    /// text. `longer` is an example of an identifier that `ada` then matches.
     #[must_use]
-    pub fn find_overmatch(&self, kind: KeyKind) -> Option<Finding> {
+    pub fn longer_identifier(
+        noun: &str,
+        text: &str,
+        name: &str,
+        (delimiter, longer): (&str, &str),
+    ) -> Self {
+        let detail = format!(
+            "{noun} {text} can match other data subjects: a request with the {name} 'ada' also matches the data of '{longer}'. If no \
+             {name} contains '{delimiter}', add the {noun} to spec.acceptedOmissions with the reason NoPersonalData. Otherwise, list \
+             exact names"
+        );
+        Self {
+            omission: Finding::new(Severity::Omission, detail).with_object(text),
+            placeholder: Some(OpenPlaceholder {
+                name: name.to_owned(),
+                delimiter: delimiter.to_owned(),
+            }),
+        }
+    }
+
+    /// Returns what the configuration check can report without knowing the identifiers.
+    fn finding(&self) -> Option<Finding> {
+        let omission = self.omission.clone();
+        match &self.placeholder {
+            None => Some(Finding {
+                blocks_erasure: true,
+                ..omission
+            }),
+            Some(placeholder) if placeholder.delimits_numbers() => None,
+            Some(OpenPlaceholder { name, .. }) => Some(Finding {
+                severity: Severity::Advice,
+                detail: format!(
+                    "requests wait unless their {name} is a UUID, because {}",
+                    omission.detail
+                ),
+                ..omission
+            }),
+        }
+    }
+
+    fn check(&self, subject: Subject<'_>, guards: ErasureGuards<'_>) -> Result<(), TargetError> {
+        let Some(placeholder) = &self.placeholder else {
+            return guards.check_accepted(&self.omission);
+        };
+        let OpenPlaceholder { name, delimiter } = placeholder;
+        let values = subject.identifiers.values(name).iter().map(|v| trim(v));
+        for value in values.filter(|value| !placeholder.delimits(value)) {
+            // This request disproves what an acceptance states.
+            if value.contains(delimiter.as_str()) {
+                return Err(separator_error(name, delimiter));
+            }
+            guards.check_accepted(&self.omission)?;
+        }
+        Ok(())
+    }
+}
+
+/// Applies the overmatches of all templates of a target.
+pub struct OvermatchGuard(pub Vec<Overmatch>);
+
+impl OvermatchGuard {
+    #[must_use]
+    pub fn from_templates(templates: &[Template], kind: KeyKind) -> Self {
+        let overmatches = templates.iter().flat_map(|t| t.find_overmatches(kind));
+        Self(overmatches.collect())
+    }
+
+    pub fn findings(&self) -> impl Iterator<Item = Finding> {
+        self.0.iter().filter_map(Overmatch::finding)
+    }
+
+    /// Fails if a template that is not accepted can reach other people with these identifiers.
+    fn check(&self, subject: Subject<'_>, guards: ErasureGuards<'_>) -> Result<(), TargetError> {
+        self.0.iter().try_for_each(|o| o.check(subject, guards))
+    }
+
+    /// Erases the data subjects that pass the guard, and fails the others.
+    pub async fn erase(
+        &self,
+        connector: &dyn Connector,
+        subjects: &[Subject<'_>],
+        guards: ErasureGuards<'_>,
+    ) -> Result<SubjectResults<Evidence>, TargetError> {
+        let mut passed = Vec::with_capacity(subjects.len());
+        let mut refusals = Vec::with_capacity(subjects.len());
+        for subject in subjects {
+            let refusal = self.check(*subject, guards).err();
+            if refusal.is_none() {
+                passed.push(*subject);
+            }
+            refusals.push(refusal);
+        }
+        Ok(merge_results(refusals, connector.erase(&passed).await?))
+    }
+
+    pub async fn export(
+        &self,
+        connector: &dyn Connector,
+        subject: Subject<'_>,
+        guards: ErasureGuards<'_>,
+        writer: &mut dyn ExportWriter,
+    ) -> Result<Evidence, TargetError> {
+        self.check(subject, guards)?;
+        connector.export(subject, writer).await
+    }
+}
+
+impl Template {
+    fn find_overmatches(&self, kind: KeyKind) -> Vec<Overmatch> {
         use Segment::{Literal, Placeholder, Wildcard};
         let text = &self.text;
         let noun = match kind {
@@ -38,30 +183,35 @@ impl Template {
             KeyKind::NatsSubject => "subject",
         };
         if self.matches_any_entity_type(kind) {
-            let cause = format!(
-                "matches any {noun} that contains the identifier, including that of an order or a product with the same ID. List one \
-                 pattern for each kind of personal data instead, or accept this omission if no such {noun}s exist"
+            let detail = format!(
+                "{noun} {text} matches any {noun} that contains the identifier, including that of an order or a product with the same ID. \
+                 List one pattern for each kind of personal data instead, or accept this omission if no such {noun}s exist"
             );
-            return Some(overmatch_finding(noun, text, &cause));
+            return vec![Overmatch {
+                omission: Finding::new(Severity::Omission, detail).with_object(text),
+                placeholder: None,
+            }];
         }
-        self.segments.windows(3).find_map(|window| {
-            let (name, literal, longer) = match window {
-                [Placeholder(name), Literal(after), Wildcard] => {
+        let splits = (1..self.segments.len()).map(|at| self.segments.split_at(at));
+        let overmatches = splits.filter_map(|split| {
+            let (name, delimiter, longer) = match split {
+                ([.., Placeholder(name)], [Literal(after), rest @ ..])
+                    if rest.contains(&Wildcard) =>
+                {
                     (name, after, format!("ada{after}lovelace"))
                 }
-                // A NATS wildcard cannot extend into the token of the identifier.
-                [Wildcard, Literal(before), Placeholder(name)] if kind == KeyKind::RedisKey => {
+                // A NATS wildcard before a placeholder matches exactly one token.
+                ([rest @ .., Literal(before)], [Placeholder(name), ..])
+                    if kind == KeyKind::RedisKey && rest.contains(&Wildcard) =>
+                {
                     (name, before, format!("augusta{before}ada"))
                 }
                 _ => return None,
             };
-            // A NATS wildcard is a whole token, so a dot is the only way to delimit it. That is safe
-            // for an ID, which the application must already keep within one token.
-            if kind == KeyKind::NatsSubject && is_id_column(name) {
-                return None;
-            }
-            find_longer_identifier(noun, text, name, (literal, &longer))
-        })
+            let example = (delimiter.as_str(), longer.as_str());
+            Some(Overmatch::longer_identifier(noun, text, name, example))
+        });
+        overmatches.collect()
     }
 
     /// Returns whether a wildcard precedes the identifier, and no word next to the identifier names
@@ -84,77 +234,83 @@ impl Template {
     }
 }
 
-/// Reports a template in which only `literal` separates an identifier from arbitrary text, if that can
-/// occur inside an identifier too. `longer` is an example of such an identifier.
-#[must_use]
-pub fn find_longer_identifier(
-    noun: &str,
-    text: &str,
-    identifier: &str,
-    (literal, longer): (&str, &str),
-) -> Option<Finding> {
-    let can_occur = |c: char| c.is_alphanumeric() || IDENTIFIER_PUNCTUATION.contains(c);
-    literal.chars().all(can_occur).then(|| {
-        let cause = format!(
-            "can match other data subjects: a request with the {identifier} 'ada' also matches the data of '{longer}'. Delimit the \
-             placeholder with a character that cannot occur in {identifier}, or list exact names, or accept this omission if no \
-             {identifier} contains '{literal}'"
-        );
-        overmatch_finding(noun, text, &cause)
-    })
-}
-
-/// Runs `erasure` only if all `overmatches` are accepted. The ledger cannot block it while it lacks the
-/// findings, as when the target was unreachable at the last check.
-pub fn erase_if_accepted<'a>(
-    mut overmatches: impl Iterator<Item = Finding>,
-    guards: ErasureGuards<'_>,
-    erasure: BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>>,
-) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-    match overmatches.try_for_each(|finding| guards.check_accepted(&finding)) {
-        Ok(()) => erasure,
-        Err(error) => std::future::ready(Err(error)).boxed(),
-    }
-}
-
-fn overmatch_finding(noun: &str, text: &str, cause: &str) -> Finding {
-    Finding {
-        blocks_erasure: true,
-        ..Finding::new(Severity::Omission, format!("{noun} {text} {cause}")).with_object(text)
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use super::KeyKind::{NatsSubject, RedisKey};
     use super::*;
+    use crate::FailureReason::{Identifier, Refused};
+    use domicile_requests::model::Identifiers;
+
+    fn guard(kind: KeyKind, text: &str) -> OvermatchGuard {
+        OvermatchGuard::from_templates(&[Template::parse(text).unwrap()], kind)
+    }
 
     #[test]
-    fn templates_that_match_other_subjects_block_erasures() {
-        use KeyKind::{NatsSubject, RedisKey};
-        for (kind, text, blocks) in [
-            (RedisKey, "*:{customerId}", true),
-            (RedisKey, "*:{customerId}:*", true),
-            (RedisKey, "*-*-{id}", true),
-            (RedisKey, "app:*:{customerId}", true),
-            (RedisKey, "avatar:{customerId}.*", true),
-            (RedisKey, "session:{email}-*", true),
-            (RedisKey, "cart-{customerId}_v*", true),
-            (RedisKey, "app:*.{login}:cart", true),
-            (RedisKey, "app:*:order:{customerId}", false),
-            (RedisKey, "app:*:{customerId}:cart", false),
-            (RedisKey, "{customerId}:*", false),
-            (RedisKey, "session:{email}:*", false),
-            (RedisKey, "avatar:{userName}.png", false),
+    fn check_reports_what_the_template_alone_shows() {
+        let (omission, advice) = (Some(Severity::Omission), Some(Severity::Advice));
+        for (kind, text, expected) in [
+            (RedisKey, "*:{customerId}", omission),
+            (RedisKey, "*:{customerId}:*", omission),
+            (RedisKey, "*-*-{id}", omission),
+            (RedisKey, "app:*:{customerId}", omission),
+            (RedisKey, "session:{email}-*", advice),
+            (RedisKey, "app:*.{login}:cart", advice),
+            (RedisKey, "avatar:{customerId}.*", None),
+            (RedisKey, "app:*:order:{customerId}", None),
+            (RedisKey, "app:*:{customerId}:cart", None),
+            (RedisKey, "{customerId}:*", None),
+            (RedisKey, "session:{email}:*", None),
+            (RedisKey, "avatar:{userName}.png", None),
             // The first token names the entity type, and the wildcard stands for an event.
-            (NatsSubject, "orders.*.{customerId}", false),
-            (NatsSubject, "orders.{customerId}.*", false),
-            (NatsSubject, "seen.*.by-{account}", false),
-            (NatsSubject, "users.{account}.*", true),
-            (NatsSubject, "*.{customerId}", true),
+            (NatsSubject, "orders.*.{customerId}", None),
+            (NatsSubject, "orders.{customerId}.*", None),
+            (NatsSubject, "seen.*.by-{account}", None),
+            (NatsSubject, "users.{account}.*", advice),
+            (NatsSubject, "*.{customerId}", omission),
         ] {
-            let finding = Template::parse(text).unwrap().find_overmatch(kind);
-            let blocking = finding.filter(|f| f.blocks_erasure && f.matches_acceptance(text));
-            assert_eq!(blocking.is_some(), blocks, "{text}");
+            let finding = guard(kind, text).findings().next();
+            assert_eq!(finding.as_ref().map(|f| f.severity), expected, "{text}");
+            let blocks = finding.is_some_and(|f| f.blocks_erasure && f.matches_acceptance(text));
+            assert_eq!(blocks, expected == omission, "{text}");
+        }
+    }
+
+    #[test]
+    fn identifier_that_a_longer_one_can_contain_needs_an_acceptance() {
+        const UUID: &str = "550e8400-e29b-41d4-a716-446655440000";
+        for (kind, text, value, expected) in [
+            (NatsSubject, "users.{id}.*", "ada", Some(Refused)),
+            (NatsSubject, "users.{id}.*", "ada.l", Some(Identifier)),
+            (NatsSubject, "users.{id}.*", " 12", None),
+            (NatsSubject, "users.{login}.*", "12", Some(Refused)),
+            (NatsSubject, "users.{login}.*", UUID, None),
+            (NatsSubject, "users.{login}.{id}.*", "12", Some(Refused)),
+            (NatsSubject, "users.*.{id}", "ada", None),
+            (RedisKey, "cart-{id}-*", UUID, None),
+            (RedisKey, "cart-{id}0*", "12", Some(Refused)),
+            (RedisKey, "cart:{id}:*", "ada", Some(Refused)),
+            (RedisKey, "cart:*:user:{id}", "ada", Some(Refused)),
+            (RedisKey, "cart:{login}:*", "+12", None),
+            (RedisKey, "cart:{login}:*", "a@x.co", None),
+            (RedisKey, "cart:{login}.uk*", "a@x.co", Some(Refused)),
+            (RedisKey, "cart:{id}:items", "ada", None),
+            (RedisKey, "*:{id}", "12", Some(Refused)),
+        ] {
+            let identifiers = Identifiers::from_iter([("id", value), ("login", value)]);
+            let subject = Subject {
+                identifiers: &identifiers,
+            };
+            let refusal = |accepted_omissions: &[&str]| {
+                let guards = ErasureGuards {
+                    accepted_omissions,
+                    ..ErasureGuards::default()
+                };
+                let result = guard(kind, text).check(subject, guards);
+                result.err().map(|error| error.reason)
+            };
+            assert_eq!(refusal(&[]), expected, "{text} {value}");
+            let unacceptable = expected.filter(|reason| *reason == Identifier);
+            assert_eq!(refusal(&[text]), unacceptable, "{text} {value}");
         }
     }
 }

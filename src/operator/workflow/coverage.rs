@@ -71,9 +71,27 @@ fn unmatched_acceptances(observed: &ObservedState) -> Vec<String> {
     };
     let entries = observed.workflow.spec.accepted_omissions.iter();
     let entries = entries.filter(|a| !has_finding(a) && !a.omission.starts_with(SEVERAL_ACCOUNTS));
+    let entries = entries.filter(|a| !names_pattern(observed, a));
     entries
         .map(|a| format!("{} in target {}", a.omission, a.target))
         .collect()
+}
+
+/// Returns whether an acceptance names a key pattern. Its omission can depend on a request's identifiers,
+/// which no scan sees.
+fn names_pattern(observed: &ObservedState, accepted: &AcceptedOmission) -> bool {
+    let targets = observed.workflow.spec.targets.iter();
+    let patterns = targets.filter(|t| t.name == accepted.target).flat_map(|t| {
+        [
+            t.redis.as_ref().map(|redis| &redis.keys),
+            t.nats.as_ref().map(|nats| &nats.subjects),
+            t.s3.as_ref().map(|bucket| &bucket.prefixes),
+            t.gcs.as_ref().map(|bucket| &bucket.prefixes),
+            t.azure_blob.as_ref().map(|bucket| &bucket.prefixes),
+        ]
+    });
+    let mut lists = patterns.flatten();
+    lists.any(|list| list.contains(&accepted.omission))
 }
 
 fn format_list(mut items: Vec<String>) -> Option<String> {

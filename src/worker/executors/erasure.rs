@@ -397,11 +397,7 @@ impl ErasureExecutor {
             .holds
             .refresh(ledger, &workflow, name, holds_digest);
         let refreshed = Box::pin(refresh).await;
-        let accepted = workflow
-            .accepted_omissions
-            .iter()
-            .filter(|a| a.target == *name);
-        let accepted: Vec<&str> = accepted.map(|a| a.omission.as_str()).collect();
+        let accepted = workflow.accepted_omissions_of(name);
         let guards = ErasureGuards {
             accepted_omissions: &accepted,
             scanned: Some(&self.target_state.gate.scanned),

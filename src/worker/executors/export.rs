@@ -19,7 +19,7 @@ use crate::rule_check::{CheckerSignals, RulesChecked, wait_for_first_check};
 use crate::step_loop::{self, Executor, LoopContext, LoopState};
 use crate::step_outcome::{StepOutcome, estimate_database_time};
 use domicile_connectors::accounts::ambiguity::AccountGuard;
-use domicile_connectors::guards::TargetVersion;
+use domicile_connectors::guards::{ErasureGuards, TargetVersion};
 use domicile_connectors::{Connector, FailureReason, Subject, TargetError};
 use domicile_ledger::{ClaimedBatch, ClaimedStep, LedgerError};
 use domicile_requests::model::{FinalOutcome, PrivacyRequestKind};
@@ -190,8 +190,14 @@ impl ExportExecutor {
             identifiers: &identifiers,
         };
         self.check_one_account(subject).await?;
-        let exported =
-            tokio::time::timeout(EXPORT_TIMEOUT, self.connector.export(subject, &mut writer)).await;
+        let workflow = self.workflow.borrow().clone();
+        let accepted = workflow.accepted_omissions_of(&self.context.target.name);
+        let guards = ErasureGuards {
+            accepted_omissions: &accepted,
+            ..ErasureGuards::default()
+        };
+        let export = self.connector.export_guarded(subject, guards, &mut writer);
+        let exported = tokio::time::timeout(EXPORT_TIMEOUT, export).await;
         let exported = exported.unwrap_or_else(|_| {
             let message = "the export timed out after 1 hour";
             Err(TargetError::new(FailureReason::Timeout, message))

@@ -274,7 +274,7 @@ async fn template_that_matches_other_data_blocks_erasures() {
     write_url(dir.path(), "cache", &server.url());
     let templates = [
         "*:{customerId}",
-        "avatar:{customerId}.*",
+        "avatar:{userName}.*",
         "profile:{customerId}",
     ];
     let target = target("cache", &templates);
@@ -282,24 +282,24 @@ async fn template_that_matches_other_data_blocks_erasures() {
     let findings = connector.check().await.unwrap();
     let names: Vec<&str> = findings.iter().map(|finding| finding.name()).collect();
     assert_eq!(names, templates[..2]);
-    for (finding, cause) in findings
-        .iter()
-        .zip(["an order or a product", "ada.lovelace"])
-    {
-        assert!(finding.severity == Severity::Omission && finding.blocks_erasure);
-        assert!(finding.detail.contains(cause), "{finding:?}");
-    }
+    let (entity, longer) = (&findings[0], &findings[1]);
+    assert!(entity.severity == Severity::Omission && entity.blocks_erasure);
+    assert!(
+        entity.detail.contains("an order or a product"),
+        "{entity:?}"
+    );
+    assert!(longer.detail.contains("ada.lovelace"), "{longer:?}");
 
     // The connector refuses too, whatever findings the ledger has.
-    let ada = [identifiers(&[("customerId", "ada")])];
+    let ada = [identifiers(&[("customerId", "12"), ("userName", "ada")])];
     let subjects = as_subjects(&ada);
     for accepted in 0..=2 {
         let guards = ErasureGuards {
             accepted_omissions: &templates[..accepted],
             ..ErasureGuards::default()
         };
-        let result = connector.erase_guarded(&subjects, guards).await;
-        assert_eq!(result.is_ok(), accepted == 2, "{result:?}");
+        let results = connector.erase_guarded(&subjects, guards).await.unwrap();
+        assert_eq!(results[0].is_ok(), accepted == 2, "{results:?}");
     }
 }
 

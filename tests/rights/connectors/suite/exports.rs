@@ -1,6 +1,7 @@
 //! Conformance tests for [`Connector::export`].
 
 use domicile::connectors::{Connector, ExportWriter, FailureReason, Subject, TargetError};
+use domicile::erasure::guards::ErasureGuards;
 use domicile::requests::evidence::Evidence;
 use domicile::requests::model::Identifiers;
 use futures::FutureExt as _;
@@ -100,6 +101,26 @@ pub async fn export_ok(
 ) -> (Evidence, Vec<ExportItem>) {
     let (result, items) = export(connector, subject, usize::MAX).await;
     (result.expect("the export succeeds"), items)
+}
+
+/// Exports a subject as a worker does, with these accepted omissions.
+pub async fn export_accepting(
+    connector: &dyn Connector,
+    identifiers: &Identifiers,
+    accepted_omissions: &[&str],
+) -> Result<Vec<ExportItem>, TargetError> {
+    let mut writer = LimitedWriter {
+        items: Vec::new(),
+        calls: 0,
+        max_calls: usize::MAX,
+    };
+    let guards = ErasureGuards {
+        accepted_omissions,
+        ..ErasureGuards::default()
+    };
+    let export = connector.export_guarded(Subject { identifiers }, guards, &mut writer);
+    export.await?;
+    Ok(writer.items)
 }
 
 /// An export contains all of the subject's data exactly once and no data of other subjects,

@@ -1,0 +1,143 @@
+//! Tests what the targets that address data by name have in common: Redis, NATS, object stores and Kafka.
+
+use domicile::connectors::{Connector, FailureReason};
+use domicile::erasure::guards::ErasureGuards;
+use domicile::requests::model::Identifiers;
+
+use super::kafka::KafkaFixture;
+use super::nats::{self, NatsFixture};
+use super::redis::RedisFixture;
+use super::s3::S3Fixture;
+use super::suite::{
+    TargetFixture, as_subjects, erase_ok, export_accepting, export_ok, identifiers, test_subject,
+};
+
+/// As the request and the account have the address, and in lowercase.
+const SPELLINGS: [&str; 3] = ["ANA@mail.example", "Ana@Mail.example", "ana@mail.example"];
+
+/// Returns the `n`th test subject with other values for the identifier `name`.
+fn subject_with(n: u32, name: &str, values: &[&str]) -> Identifiers {
+    let mut subject = test_subject(n).only(|other| other != name);
+    for value in values {
+        subject.add(name, *value);
+    }
+    subject
+}
+
+/// Checks that `pattern`, in which `separator` follows the customer ID, cannot reach a longer ID.
+async fn spares_longer_identifier<F: TargetFixture>(pattern: &str, separator: char) {
+    let fixture = F::new().await;
+    let longer = format!("ada{separator}lovelace");
+    let bystander = subject_with(1, "customerId", &[longer.as_str()]);
+    let uuid = "550e8400-e29b-41d4-a716-446655440000";
+    let people = [
+        subject_with(2, "customerId", &["ada"]),
+        subject_with(3, "customerId", &[uuid]),
+        test_subject(4),
+    ];
+    fixture.seed(&bystander).await;
+    let before = fixture.dump_contents().await;
+    fixture.seed(&people[1]).await;
+    fixture.seed(&people[2]).await;
+    let connector = fixture.connector();
+
+    let export = export_accepting(&*connector, &people[0], &[]).await;
+    assert_eq!(export.unwrap_err().reason, FailureReason::Refused);
+    let export = export_accepting(&*connector, &people[2], &[]).await;
+    assert!(!export.unwrap().is_empty());
+
+    let subjects = as_subjects(&people);
+    let erasure = connector.erase_guarded(&subjects, ErasureGuards::default());
+    let results = erasure.await.unwrap();
+    let refusal = results[0].as_ref().unwrap_err();
+    assert_eq!(refusal.reason, FailureReason::Refused);
+    assert!(refusal.detail.contains(pattern), "{refusal}");
+    assert!(results[1..].iter().all(Result::is_ok), "{results:?}");
+    assert_eq!(fixture.dump_contents().await, before);
+
+    let bob = [subject_with(5, "customerId", &["bob"])];
+    fixture.seed(&bob[0]).await;
+    let accepted = [pattern];
+    let export = export_accepting(&*connector, &bob[0], &accepted).await;
+    assert!(!export.unwrap().is_empty());
+    let guards = ErasureGuards {
+        accepted_omissions: &accepted,
+        ..ErasureGuards::default()
+    };
+    let subjects = as_subjects(&bob);
+    connector.erase_guarded(&subjects, guards).await.unwrap();
+    assert_eq!(fixture.dump_contents().await, before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redis_spares_longer_identifier() {
+    spares_longer_identifier::<RedisFixture>("session:{customerId}:*", ':').await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nats_spares_longer_identifier() {
+    spares_longer_identifier::<NatsFixture>("orders.{customerId}.>", '.').await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn s3_spares_longer_identifier() {
+    Box::pin(spares_longer_identifier::<S3Fixture>(
+        "uploads/{customerId}/",
+        '/',
+    ))
+    .await;
+}
+
+/// Exports and erases a subject. Returns the number of exported items.
+async fn export_and_erase(connector: &dyn Connector, request: Identifiers) -> usize {
+    let (_, items) = export_ok(connector, &request).await;
+    erase_ok(connector, &[request]).await;
+    items.len()
+}
+
+async fn tries_every_spelling<F: TargetFixture>() {
+    let fixture = F::new().await;
+    let connector = fixture.connector();
+    let request = subject_with(1, "email", &SPELLINGS[..2]);
+    let stored = SPELLINGS.map(|spelling| subject_with(2, "email", &[spelling]));
+    for subject in &stored {
+        fixture.seed(subject).await;
+    }
+    // Only the address links the request to the stored data.
+    let unrelated = subject_with(2, "email", &["other@mail.example"]);
+    let remaining = fixture.count_remaining(&unrelated).await;
+    assert!(export_and_erase(&*connector, request).await >= SPELLINGS.len());
+    for subject in &stored {
+        assert_eq!(fixture.count_remaining(subject).await, remaining);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redis_tries_every_spelling() {
+    tries_every_spelling::<RedisFixture>().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn s3_tries_every_spelling() {
+    Box::pin(tries_every_spelling::<S3Fixture>()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: Kafka is a large program that `make setup` doesn't install"]
+async fn kafka_tries_every_spelling() {
+    Box::pin(tries_every_spelling::<KafkaFixture>()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nats_tries_every_spelling() {
+    let fixture = NatsFixture::new().await;
+    let client = fixture.server.connect_as_admin().await;
+    for spelling in SPELLINGS {
+        nats::publish(&client, &format!("profile.{spelling}"), "x").await;
+    }
+    let target = nats::target("mails", "ORDERS", &["profile.{email}"]);
+    let connector = fixture.connector_for_target(&target);
+    let request = identifiers(&[("email", SPELLINGS[0]), ("email", SPELLINGS[1])]);
+    assert_eq!(export_and_erase(&*connector, request).await, 3);
+    assert!(fixture.dump_contents().await.is_empty());
+}
