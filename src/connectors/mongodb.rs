@@ -13,7 +13,7 @@
 //! - `json`: converts BSON documents for an export
 //! - `queries`: builds filters and write statements from a rule
 //! - `array_elements`: builds them for arrays that several data subjects share
-//! - `shared_arrays`: stops an erasure that would affect the others in such an array
+//! - `shared_arrays`: stops an erasure or export that would affect the others in such an array
 //! - `addresses`: finds email addresses in any letter case
 //! - `values`: converts identifiers to BSON values
 //! - `validation`: rejects invalid rules without connecting
@@ -54,6 +54,7 @@ use self::client::{ClientCache, MongoClient, Topology};
 use self::collections::validate_collection;
 use self::count::ReadOptions;
 use self::erase::WriteResult;
+use self::export::DocumentExporter;
 use self::queries::{SubjectQuery, batch_filter};
 use self::validation::validate_rules;
 use domicile_api::rights_targets::{CollectionErasure, IdentifierRequirements};
@@ -487,6 +488,7 @@ impl MongoDbConnector {
     async fn export_subject(
         &self,
         subject: Subject<'_>,
+        guards: ErasureGuards<'_>,
         writer: &mut dyn ExportWriter,
     ) -> Result<Evidence, TargetError> {
         let mut queries = self.subject_queries(subject)?;
@@ -497,9 +499,13 @@ impl MongoDbConnector {
                 .add_stored_spellings(rule, vec![query], &options)
                 .await?;
         }
-        let counts = client
-            .export(&self.rules, &queries, writer, &self.limits)
-            .await?;
+        let mut exporter = DocumentExporter {
+            client: &client,
+            guards,
+            writer,
+            limits: &self.limits,
+        };
+        let counts = exporter.export(&self.rules, &queries).await?;
         let mut evidence = self.build_evidence(&counts, None, false);
         record_unsearched(&topology, &mut evidence);
         Ok(evidence)
@@ -563,7 +569,16 @@ impl Connector for MongoDbConnector {
         subject: Subject<'a>,
         writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
-        self.export_subject(subject, writer).boxed()
+        self.export_guarded(subject, ErasureGuards::default(), writer)
+    }
+
+    fn export_guarded<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        guards: ErasureGuards<'a>,
+        writer: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        self.export_subject(subject, guards, writer).boxed()
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {

@@ -105,11 +105,16 @@ pub fn relative_path<'f>(field: &'f str, array: &str) -> Option<&'f str> {
 #[must_use]
 pub fn shared_array_finding(container: &str, array: &str, loss: CollateralLoss) -> Finding {
     let effect = match loss {
-        CollateralLoss::Documents => "deletes the whole document, including the data of the others",
-        CollateralLoss::Array => "clears the whole array, including the entries of the others",
+        CollateralLoss::Documents => {
+            "erasing one data subject deletes the whole document, including the data of the others"
+        }
+        CollateralLoss::Array => {
+            "erasing one data subject clears the whole array, including the entries of the others"
+        }
+        CollateralLoss::Confidentiality => "an export for one data subject discloses the others",
     };
     let message = format!(
-        "documents in {container} hold several data subjects in the array {array}, and erasing one data subject {effect}. Set takeOut: {array} in \
+        "documents in {container} hold several data subjects in the array {array}, and {effect}. Set takeOut: {array} in \
          the rule to remove only that data subject's elements, or accept this omission if each array belongs to a single data subject"
     );
     Finding::new(Severity::Omission, message).with_object(format!("{container}.{array}"))

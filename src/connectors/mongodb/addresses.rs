@@ -12,7 +12,7 @@ use super::array_elements::one_of;
 use super::client::MongoClient;
 use super::count::ReadOptions;
 use super::queries::{SubjectQuery, project_field};
-use super::values::scalar_values;
+use super::values::field_values;
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_requests::identifier_variants::canonical_address;
 use domicile_shared::target_error::TargetError;
@@ -65,7 +65,10 @@ impl MongoClient {
             // The collation equates more than letter cases, so the canonical form decides.
             let mut stored: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
             self.aggregate(rule, pipeline, &options, |row| {
-                for text in scalar_values(row).into_iter().filter_map(Bson::as_str) {
+                for text in field_values(row, field)
+                    .into_iter()
+                    .filter_map(Bson::as_str)
+                {
                     if let Some(address) = canonical_address(text) {
                         stored.entry(address).or_default().insert(text.to_owned());
                     }

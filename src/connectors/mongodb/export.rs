@@ -10,21 +10,29 @@ use super::count::simple_collation;
 use super::error::{Action, map_driver_error};
 use super::json::to_export_record;
 use super::queries::SubjectQuery;
+use super::shared_arrays::guard_disclosure;
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::CHUNK_SIZE;
+use domicile_erasure::guards::ErasureGuards;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
-impl MongoClient {
+/// The state of one data subject's export.
+pub struct DocumentExporter<'e> {
+    pub client: &'e MongoClient,
+    pub guards: ErasureGuards<'e>,
+    pub writer: &'e mut dyn ExportWriter,
+    pub limits: &'e ConnectorLimits,
+}
+
+impl DocumentExporter<'_> {
     /// Exports a data subject's documents, and returns the number exported by each rule. `queries`
     /// has one entry per rule.
     pub async fn export(
-        &self,
+        &mut self,
         rules: &[CollectionErasure],
         queries: &[SubjectQuery],
-        writer: &mut dyn ExportWriter,
-        limits: &ConnectorLimits,
     ) -> Result<Vec<u64>, TargetError> {
         let mut counts: Vec<u64> = Vec::with_capacity(rules.len());
         for (rule_index, (rule, query)) in rules.iter().zip(queries).enumerate() {
@@ -41,7 +49,7 @@ impl MongoClient {
             }
             let exported = counts.iter().sum();
             counts.push(
-                self.export_rule(rule, query, doc! {"$and": filter}, exported, writer, limits)
+                self.export_rule(rule, query, doc! {"$and": filter}, exported)
                     .await?,
             );
         }
@@ -51,16 +59,18 @@ impl MongoClient {
     /// Exports the documents that match `filter`, and returns their number. `exported` is the
     /// number of documents that earlier rules exported, from which file names continue.
     async fn export_rule(
-        &self,
+        &mut self,
         rule: &CollectionErasure,
         query: &SubjectQuery,
         filter: Document,
         exported: u64,
-        writer: &mut dyn ExportWriter,
-        limits: &ConnectorLimits,
     ) -> Result<u64, TargetError> {
-        let action = Action::new(&self.login, format!("read collection {}", rule.collection));
-        let collection = self.database.collection::<Document>(&rule.collection);
+        let (client, limits) = (self.client, self.limits);
+        let action = Action::new(
+            &client.login,
+            format!("read collection {}", rule.collection),
+        );
+        let collection = client.database.collection::<Document>(&rule.collection);
         let cursor = collection
             .find(filter)
             .collation(simple_collation())
@@ -76,18 +86,19 @@ impl MongoClient {
                 let projected = selector.project(document);
                 document = projected.ok_or_else(|| unmatched_elements_error(rule))?;
             }
+            guard_disclosure(rule, query, &document, self.guards)?;
             let (record, files) =
                 to_export_record(&rule.collection, exported + count + 1, document);
             for file in files {
                 let field: Vec<&str> = file.field.iter().map(String::as_str).collect();
-                writer
+                self.writer
                     .start_value_file(&rule.collection, &field, &file.name)
                     .await?;
                 for chunk in file.bytes.chunks(CHUNK_SIZE) {
-                    writer.write_bytes(chunk).await?;
+                    self.writer.write_bytes(chunk).await?;
                 }
             }
-            writer.write_record(&rule.collection, &record).await?;
+            self.writer.write_record(&rule.collection, &record).await?;
             count += 1;
         }
         Ok(count)

@@ -14,7 +14,7 @@ use super::client::{MongoClient, with_timeout};
 use super::error::Action;
 use super::queries::project_field;
 use super::shared_arrays::{find_collateral_loss, has_several_elements};
-use super::values::scalar_values;
+use super::values::field_values;
 use crate::shared_documents::polymorphic_id_finding;
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
@@ -79,7 +79,7 @@ impl MongoClient {
             project_field(field),
         ];
         let rows = self.run_sample(rule, pipeline, limits).await?;
-        let mut values = rows.iter().flat_map(scalar_values);
+        let mut values = rows.iter().flat_map(|row| field_values(row, field));
         Ok(values.any(|value| value.as_str().is_some_and(is_email_address)))
     }
 

@@ -1,7 +1,7 @@
-//! Keeps a MongoDB erasure from destroying a document in which an array also holds other data
-//! subjects, such as the members of a household.
+//! Keeps a MongoDB erasure from destroying, and an export from disclosing, a document in which an array
+//! also holds other data subjects, such as the members of a household.
 //!
-//! The configuration check reads only a sample, so each erasure checks the documents that it matches.
+//! The configuration check reads only a sample, so each request checks the documents that it matches.
 
 use mongodb::bson::{Document, doc};
 
@@ -9,7 +9,7 @@ use super::client::MongoClient;
 use super::count::ReadOptions;
 use super::json::to_export_record;
 use super::queries::{SubjectQuery, batch_filter, project_field, restrict_to_unerased};
-use super::values::{matches_any, scalar_values};
+use super::values::{field_values, matches_any};
 use crate::collateral_loss::CollateralLoss;
 use crate::shared_documents::{find_shared_array, relative_path, shared_array_finding};
 use domicile_api::rights_targets::CollectionErasure;
@@ -38,7 +38,7 @@ impl MongoClient {
                 let Some(Err(refusal)) = finding.map(|f| guards.check_accepted(&f)) else {
                     return;
                 };
-                let values = scalar_values(row);
+                let values = field_values(row, field);
                 for (error, query) in errors.iter_mut().zip(queries) {
                     let is_own = |value: &&_| matches_any(value, query.values(field));
                     if values.iter().any(is_own) && !values.iter().all(is_own) {
@@ -50,6 +50,35 @@ impl MongoClient {
         }
         Ok(errors)
     }
+}
+
+/// Fails if `document`, which is about to be exported, holds other data subjects.
+pub fn guard_disclosure(
+    rule: &CollectionErasure,
+    query: &SubjectQuery,
+    document: &Document,
+    guards: ErasureGuards<'_>,
+) -> Result<(), TargetError> {
+    for field in rule.fields.keys() {
+        let mut values = field_values(document, field).into_iter();
+        if values.all(|value| matches_any(value, query.values(field))) {
+            continue;
+        }
+        // Unlike an erasure with `clearFields`, an export without `takeOut` covers the whole document.
+        let is_disclosed = |array: &String| {
+            rule.take_out.is_none() || collateral_loss(rule, field, array).is_some()
+        };
+        if let Some(array) = shared_array(rule, field, document.clone()).filter(is_disclosed) {
+            let loss = CollateralLoss::Confidentiality;
+            guards.check_accepted(&shared_array_finding(&rule.collection, &array, loss))?;
+        }
+    }
+    Ok(())
+}
+
+fn shared_array(rule: &CollectionErasure, field: &str, document: Document) -> Option<String> {
+    let (record, _) = to_export_record(&rule.collection, 1, document);
+    find_shared_array(&record, field)
 }
 
 /// Returns a filter for the documents with an array of several elements on the path of `field`.
@@ -66,8 +95,7 @@ pub fn find_collateral_loss(
     field: &str,
     document: Document,
 ) -> Option<Finding> {
-    let (document, _) = to_export_record(&rule.collection, 1, document);
-    let array = find_shared_array(&document, field)?;
+    let array = shared_array(rule, field, document)?;
     let loss = collateral_loss(rule, field, &array)?;
     Some(shared_array_finding(&rule.collection, &array, loss))
 }

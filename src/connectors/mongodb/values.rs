@@ -64,20 +64,22 @@ fn add_number(text: &str, add: &mut impl FnMut(Bson)) {
     }
 }
 
-/// Returns the values at any depth of a document, other than arrays, objects and null.
+/// Returns the values at the dotted path `field`, with arrays flattened and without null.
 #[must_use]
-pub fn scalar_values(document: &Document) -> Vec<&Bson> {
-    let mut pending: Vec<&Bson> = document.values().collect();
-    let mut scalars = Vec::new();
+pub fn field_values<'d>(document: &'d Document, field: &str) -> Vec<&'d Bson> {
+    let (name, rest) = field.split_once('.').unwrap_or((field, ""));
+    let mut pending = Vec::from_iter(document.get(name));
+    let mut values = Vec::new();
     while let Some(value) = pending.pop() {
         match value {
-            Bson::Array(items) => pending.extend(items),
-            Bson::Document(object) => pending.extend(object.values()),
             Bson::Null => {}
-            scalar => scalars.push(scalar),
+            Bson::Array(items) => pending.extend(items),
+            value if rest.is_empty() => values.push(value),
+            Bson::Document(object) => values.extend(field_values(object, rest)),
+            _ => {}
         }
     }
-    scalars
+    values
 }
 
 /// Returns whether a field value, or an element of it, equals one of the candidates.

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::mongodb::{MongoDbFixture, target};
 use super::suite::{
     ExportItem, TargetFixture, as_subjects, assert_absent, assert_hold_stops_only_first, erase,
-    erase_ok, export_ok, identifiers, probe,
+    erase_ok, export_accepting, export_ok, identifiers, probe,
 };
 
 /// Builds a rule that removes the matching elements from `array`, or deletes the document if
@@ -290,6 +290,21 @@ async fn shared_array_outside_the_sample_stops_only_its_own_erasure() {
     let connector = fixture.connector_for_target(&target(rules));
 
     let people = [batch_with_email(ADA), batch_with_email("7@x.y")].concat();
+    // An erasure that clears only another field spares the others, but its export does not.
+    let mut clearing = rule("household", "members.email", "");
+    clearing.clear_fields = vec!["address".into()];
+    let clearing = fixture.connector_for_target(&target(vec![clearing]));
+    for exporter in [&*connector, &*clearing] {
+        let export = export_accepting(exporter, &people[0], &[]).await;
+        let error = export.unwrap_err();
+        assert_eq!(error.reason, FailureReason::Refused);
+        assert!(error.detail.contains("`household.members`"), "{error}");
+        let single = export_accepting(exporter, &people[1], &[]).await;
+        assert_eq!(single.unwrap().len(), 1);
+        let accepted = export_accepting(exporter, &people[0], &["household.members"]).await;
+        assert_eq!(accepted.unwrap().len(), 1);
+    }
+
     let results = erase(&*connector, &people).await.unwrap();
     let error = results[0].as_ref().unwrap_err();
     assert_eq!(error.reason, FailureReason::Refused);
