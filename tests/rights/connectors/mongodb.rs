@@ -21,8 +21,8 @@ use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use super::suite::{
-    CANARY, ExportItem, InjectedFault, SECRET, TEST_LIMITS, TargetFixture, identifiers,
-    with_withhold,
+    AcceptingConnector, CANARY, ExportItem, InjectedFault, SECRET, TEST_LIMITS, TargetFixture,
+    identifiers, with_withhold,
 };
 use crate::servers::{temp_dir, wait_until};
 use crate::subnet::Subnet;
@@ -304,8 +304,20 @@ const MONGODB_LIMITS: ConnectorLimits = ConnectorLimits {
 };
 
 pub fn new_connector(target: &Target, credentials: &Path) -> Box<dyn Connector> {
+    connector_within(target, credentials, MONGODB_LIMITS)
+}
+
+fn connector_within(
+    target: &Target,
+    credentials: &Path,
+    limits: ConnectorLimits,
+) -> Box<dyn Connector> {
     let no_tls_dir = Path::new("/nonexistent");
-    build_connector(target, no_tls_dir, credentials, "x", MONGODB_LIMITS).unwrap()
+    Box::new(AcceptingConnector {
+        inner: build_connector(target, no_tls_dir, credentials, "x", limits).unwrap(),
+        // The tests store identifiers in these arrays, next to other values.
+        accepted: &["mails.to", "orders.customerId", "any.c"],
+    })
 }
 
 impl TargetFixture for MongoDbFixture {
@@ -349,8 +361,7 @@ impl TargetFixture for MongoDbFixture {
 
     fn connector_with(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let target = with_withhold(target(rules()), entries);
-        let no_tls_dir = Path::new("/nonexistent");
-        build_connector(&target, no_tls_dir, self.credentials.path(), "x", limits).unwrap()
+        connector_within(&target, self.credentials.path(), limits)
     }
 
     async fn seed_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {

@@ -4,6 +4,7 @@
 //! data subjects, and fault injection. The fixture inspects the target's data with its own client,
 //! never through the connector under test. docs/dev/worker.md describes how to add a fixture.
 
+mod accepting;
 mod exports;
 mod faults;
 mod limits;
@@ -27,6 +28,7 @@ use futures::future::BoxFuture;
 use crate::log::captured_logs;
 use crate::servers::wait_until;
 
+pub use self::accepting::AcceptingConnector;
 pub use self::exports::*;
 pub use self::faults::*;
 pub use self::limits::*;
