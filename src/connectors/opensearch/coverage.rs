@@ -69,11 +69,11 @@ impl OpenSearchClient {
                     let array = find_shared_array(document, field)?;
                     erases_whole_array(rule, field, &array).then_some(array)
                 });
-                findings.extend(
-                    shared_arrays.map(|array| {
-                        shared_array_finding(index, &array, CollateralLoss::Documents)
-                    }),
-                );
+                // Unlike in MongoDB, an erasure does not read the documents that it matches.
+                findings.extend(shared_arrays.map(|array| Finding {
+                    blocks_erasure: true,
+                    ..shared_array_finding(index, &array, CollateralLoss::Documents)
+                }));
             }
         }
         Ok(findings.into_iter().collect())

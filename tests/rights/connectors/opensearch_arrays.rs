@@ -52,7 +52,9 @@ async fn removes_subject_from_shared_document_and_keeps_others() {
     ];
     let findings = fixture.connector_for_rules("deleting", &delete_rules);
     let findings = findings.check().await.unwrap();
-    let omissions = findings.iter().filter(|f| f.severity == Severity::Omission);
+    let omissions = findings
+        .iter()
+        .filter(|f| f.severity == Severity::Omission && f.blocks_erasure);
     let omissions: Vec<_> = omissions.filter_map(|f| f.about.as_deref()).collect();
     assert_eq!(
         omissions,
