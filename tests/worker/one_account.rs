@@ -10,7 +10,7 @@ use serde_json::{Value, from_value, json};
 use tokio_postgres::Client;
 use uuid::Uuid;
 
-use crate::fixture::{WorkerFixture, cache_target, shop_target, workflow_config};
+use crate::fixture::{WorkerFixture, cache_target, redis_target, shop_target, workflow_config};
 use crate::servers::wait_until;
 use crate::subjects::TestSubject;
 
@@ -227,4 +227,21 @@ async fn id_that_two_accounts_have_neither_erases_nor_exports() {
     shop.submit(PrivacyRequestKind::Access, twice).await;
     shop.wait_for(failed, "2").await;
     assert_eq!(shop.remaining().await, "1234 8");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cache_keys_are_tried_in_the_spellings_of_the_request_and_the_account() {
+    let cache = redis_target("cache", 0, &["mail:{email}"]);
+    let shop = Shop::start(json!([shop_by(&[("email", "email")]), cache])).await;
+    let account = "INSERT INTO customers (id, email) VALUES ('5', 'Cy@Mail.example')";
+    shop.shop.batch_execute(account).await.unwrap();
+    let mut redis = shop.fixture.connect_redis().await.unwrap();
+    for address in ["Cy@Mail.example", "CY@mail.example", "cy@mail.example"] {
+        let () = redis.set(format!("mail:{address}"), "Cy").await.unwrap();
+    }
+    let typed = json!({"email": "CY@mail.example"});
+    let id = shop.submit(PrivacyRequestKind::Deletion, typed).await;
+    shop.wait_until_done(id).await;
+    let remaining: Vec<String> = redis.keys("mail:*").await.unwrap();
+    assert_eq!(remaining, [""; 0]);
 }
