@@ -16,6 +16,8 @@ const MAX_DUE_TIMES: usize = 4_096;
 /// Added to each due time. The database's clock decides what is due, so an early poll would find
 /// nothing.
 const DUE_TIME_MARGIN: Duration = Duration::from_millis(5);
+/// Coalesced due times are rounded up to a multiple of this many milliseconds.
+const COALESCING_MS: u64 = 250;
 
 /// The times at which a loop's deferred steps become due.
 #[derive(Clone, Debug, Default)]
@@ -29,6 +31,12 @@ impl DueTimes {
         if self.due.len() < MAX_DUE_TIMES {
             self.due.push(Reverse(at.saturating_add(DUE_TIME_MARGIN)));
         }
+    }
+
+    /// Like [`Self::add`], but lets steps that become due at about the same time share a poll.
+    pub fn add_coalesced(&mut self, at: BootInstant) {
+        let rounded = at.0.checked_next_multiple_of(COALESCING_MS);
+        self.add(rounded.map_or(at, BootInstant));
     }
 
     /// Returns how long to wait before the next poll, and drops the times that are already due.
@@ -75,6 +83,16 @@ mod tests {
             }
             prop_assert!(!due_times.next_delay(now, jitter).is_zero(), "a zero delay would cause a busy loop");
         }
+    }
+
+    #[test]
+    fn coalesced_due_times_share_a_poll() {
+        let mut due_times = DueTimes::default();
+        for at in [1, 100, 250] {
+            due_times.add_coalesced(BootInstant(at));
+        }
+        let delay = due_times.next_delay(BootInstant(0), 0.0);
+        assert_eq!(delay, Duration::from_millis(250) + DUE_TIME_MARGIN);
     }
 
     #[test]

@@ -176,6 +176,9 @@ pub async fn run<E: Executor>(context: Arc<LoopContext>, mut executor: E) {
             }
         };
         let count = u32::try_from(batch.steps.len()).unwrap_or(u32::MAX);
+        // Second probes are no arrivals, and must not make new requests wait for a larger batch.
+        let arrivals = batch.steps.iter().filter(|step| !step.settling).count();
+        let arrivals = u32::try_from(arrivals).unwrap_or(u32::MAX);
         while diverted.try_join_next().is_some() {}
         executor.divert(&mut batch, claim_sent_at, &mut diverted);
         if batch.steps.is_empty() {
@@ -201,7 +204,7 @@ pub async fn run<E: Executor>(context: Arc<LoopContext>, mut executor: E) {
                 () = executor.wait_for_fix() => state.breaker.retry_now(BootInstant::now()),
             }
             // Steps that arrive during the rest of the interval share a batch.
-            let interval = batch_size::claim_interval(count).max(E::MIN_CLAIM_INTERVAL);
+            let interval = batch_size::claim_interval(arrivals).max(E::MIN_CLAIM_INTERVAL);
             let elapsed = BootInstant::now().duration_since(claim_sent_at);
             context.sleep(interval.saturating_sub(elapsed)).await;
         }

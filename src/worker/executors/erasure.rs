@@ -44,6 +44,9 @@ use domicile_requests::workflow_file::{System, Workflow};
 /// Delay before polling for a released step. A release sends no notification, and takes effect only
 /// once the ledger has recorded it.
 const RELEASED_POLL_DELAY: Duration = Duration::from_millis(100);
+/// Added to the delay before the second probe. A request's other targets usually finish a moment after
+/// a cache, which would make that probe too early and cost a third.
+const SETTLE_MARGIN: Duration = Duration::from_millis(250);
 /// How often a failing target is reported to the ledger, which shows the failure with the target's
 /// steps.
 const HEALTH_REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -597,7 +600,7 @@ impl ErasureExecutor {
         );
         let context = StepContext {
             is_second_probe: step.settling,
-            settle_time: self.settle_time(),
+            settle_time: self.settle_time().map(|time| time + SETTLE_MARGIN),
             residue: self.connector.residue(),
             now,
         };
@@ -612,7 +615,10 @@ impl ErasureExecutor {
         );
         report.finished.rules_digest = Some(self.context.rules_digest.clone());
         match &report.finished.result {
-            AttemptResult::Settle { after, .. } | AttemptResult::Retry { after, .. } => {
+            AttemptResult::Settle { after, .. } => state
+                .due_times
+                .add_coalesced(BootInstant::now().saturating_add(*after)),
+            AttemptResult::Retry { after, .. } => {
                 state
                     .due_times
                     .add(BootInstant::now().saturating_add(*after));
