@@ -2306,6 +2306,12 @@ spec:
                       `reason` is unset, the message is informational.
                     maxLength: 1024
                     type: string
+                  readableSince:
+                    description: >-
+                      Time before which nothing that the store has uploaded can still be read,
+                      because the keys have been destroyed.
+                    format: date-time
+                    type: string
                   reason:
                     description: >-
                       Machine-readable reason for the current backup or restore problem, such as
@@ -2681,6 +2687,13 @@ spec:
                         Progress of the base backup that the instance is taking, with the estimated
                         time remaining. Reported by the instance.
                       maxLength: 128
+                      type: string
+                    cleanedBefore:
+                      description: >-
+                        Time before which all erased data has been cleaned from the instances' files.
+                        Reported by the primary, once its cleanup has run for six to seven hours without a
+                        problem.
+                      format: date-time
                       type: string
                     commitsWait:
                       description: >-

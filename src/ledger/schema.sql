@@ -10,7 +10,7 @@ CREATE TABLE ledger.acceptance (
 );
 
 CREATE TABLE ledger.access_key (
-    -- One of request.subject_keys of an open access request. Empty before its first lookup.
+    -- One of request.subject_keys of an open access request.
     subject_key bytea NOT NULL,
     request uuid NOT NULL,
     PRIMARY KEY (subject_key, request)
@@ -86,6 +86,7 @@ CREATE TABLE ledger.closed (
     outcome_key bytea,
     -- True for a deletion that retained all data that it found. Otherwise null.
     kept_everything boolean,
+    submitter text,
     PRIMARY KEY (id),
     CHECK (state <> 'closed'::text OR NOT jsonb_path_exists(steps, '$[*]?(!(exists (@."outcome"."outcome")) || !(exists (@."evidence".*)))'::jsonpath)),
     CHECK (state <> 'withdrawn'::text OR NOT jsonb_path_exists(steps, '$[*]?(exists (@."outcome"."outcome") || exists (@."evidence"))'::jsonpath)),
@@ -213,6 +214,10 @@ CREATE TRIGGER changed AFTER INSERT OR DELETE OR UPDATE OF findings ON ledger.fi
 
 CREATE TABLE ledger.identifier_name (
     name text NOT NULL,
+    -- No request from before this time has the name. Null if no hash was stored until then.
+    added_at timestamp with time zone,
+    -- The current name of a former identifier. Null if it is current or has no successor.
+    renamed_to text,
     PRIMARY KEY (name)
 );
 
@@ -250,8 +255,10 @@ CREATE TABLE ledger.legal_hold (
     resolved_at timestamp with time zone,
     -- True from the release until staff decide on retained data. Null if active or none was retained.
     awaits_decision boolean,
-    -- The identifiers that the workflow had when the hold was placed as incomplete. The hold may lack only these.
+    -- The identifiers that its targets used when the hold was placed as incomplete. The hold may lack only these.
     waived_names text[],
+    -- The names of the identifiers in spellings. Null in holds of earlier releases.
+    names text[],
     PRIMARY KEY (id),
     CHECK (basis = ANY (ARRAY['litigation'::text, 'law-enforcement'::text, 'regulatory'::text, 'other'::text])),
     CHECK (hashes <> '{}'::bytea[])
@@ -261,6 +268,7 @@ CREATE INDEX legal_hold_by_key ON ledger.legal_hold USING btree (key_fingerprint
 CREATE INDEX legal_hold_released ON ledger.legal_hold USING btree (released_at) WHERE released_at IS NOT NULL;
 CREATE INDEX legal_hold_by_lookup ON ledger.legal_hold USING btree (resolved_at) WHERE spellings IS NOT NULL;
 CREATE INDEX legal_hold_undecided ON ledger.legal_hold USING btree (released_at) WHERE awaits_decision;
+CREATE INDEX legal_hold_unreadable ON ledger.legal_hold USING btree (id) WHERE released_at IS NULL AND spellings IS NULL;
 
 CREATE TABLE ledger.message (
     request uuid NOT NULL,
@@ -446,6 +454,8 @@ CREATE TABLE ledger.request (
     subject_keys bytea[],
     -- When the request was last approved, or repeated by a verified submission. Null if never.
     confirmed_at timestamp with time zone,
+    -- The caller or user who submitted, or portal. Null if an earlier release stored the request.
+    submitter text,
     PRIMARY KEY (id),
     CHECK (kind = ANY (ARRAY['deletion'::text, 'access'::text, 'correction'::text, 'opt-out'::text])),
     CHECK (cardinality(regimes) >= 1),
@@ -475,6 +485,29 @@ CREATE INDEX request_by_deadline ON ledger.request USING btree (state, deadline,
 CREATE INDEX request_by_assignee ON ledger.request USING btree (assignee, deadline, id) WHERE assignee IS NOT NULL;
 CREATE INDEX request_with_exception ON ledger.request USING btree (id) WHERE confirmed_targets IS NOT NULL;
 CREATE INDEX request_by_subject ON ledger.request USING btree (subject);
+
+CREATE TABLE ledger.residue_check (
+    target text NOT NULL,
+    first_checked_at timestamp with time zone NOT NULL DEFAULT now(),
+    -- The times, from gone_before on, before which the store has confirmed the cleanup of its files.
+    cleanups timestamp with time zone[] NOT NULL DEFAULT '{}'::timestamp with time zone[],
+    -- A whole hour. No copy remains of data that was erased before it. Null until the first cleanup.
+    gone_before timestamp with time zone,
+    cause text NOT NULL DEFAULT ''::text,
+    -- With last_request, the last closed request whose dates were collected.
+    last_closed_at timestamp with time zone NOT NULL DEFAULT '-infinity'::timestamp with time zone,
+    last_request uuid NOT NULL DEFAULT '00000000-0000-0000-0000-000000000000'::uuid,
+    PRIMARY KEY (target)
+);
+
+CREATE TABLE ledger.residue_date (
+    target text NOT NULL,
+    -- An hour with erasures that gone_before has not passed. until is the earliest of their dates.
+    erased_in timestamp with time zone NOT NULL,
+    until timestamp with time zone NOT NULL,
+    PRIMARY KEY (target, erased_in),
+    FOREIGN KEY (target) REFERENCES ledger.residue_check(target)
+);
 
 CREATE TABLE ledger.response_tracking (
     enabled boolean NOT NULL DEFAULT true,
@@ -620,6 +653,12 @@ CREATE INDEX mention_person ON ledger.subject_index USING btree (search_hash);
 CREATE INDEX mention_request ON ledger.subject_index USING btree (request);
 CREATE INDEX mention_shared ON ledger.subject_index USING btree (search_hash) WHERE shared;
 
+CREATE TABLE ledger.subject_lock (
+    -- A request.subject that is being submitted. The same transaction deletes the row.
+    subject bytea NOT NULL,
+    PRIMARY KEY (subject)
+);
+
 CREATE TABLE ledger.suppression (
     -- The search hash of one identifier of the request.
     hash bytea NOT NULL,
@@ -667,6 +706,10 @@ CREATE TABLE ledger.target (
     purposes text[] NOT NULL DEFAULT '{}'::text[],
     -- When workers last found a different system under this name. Null if never.
     system_changed_at timestamp with time zone,
+    -- At the target that looks up accounts, lists of identifier names. A request with all names of one list needs a lookup.
+    lookup_addresses jsonb,
+    -- The identifiers by which staff find a data subject at a manual target. Null for other targets.
+    task_identifiers text[],
     PRIMARY KEY (name),
     CHECK (name <> ''::text)
 );
@@ -683,6 +726,16 @@ CREATE TABLE ledger.unfinished_migration (
     version integer NOT NULL,
     PRIMARY KEY (version)
 );
+
+CREATE TABLE ledger.unresolved_access (
+    -- An access request whose account has not been looked up yet.
+    request uuid NOT NULL,
+    submitted_at timestamp with time zone NOT NULL,
+    received_at timestamp with time zone NOT NULL,
+    PRIMARY KEY (request)
+);
+CREATE INDEX unresolved_access_by_submission ON ledger.unresolved_access USING btree (submitted_at);
+CREATE INDEX unresolved_access_by_receipt ON ledger.unresolved_access USING btree (received_at);
 
 CREATE TABLE ledger.verification (
     -- A keyed hash of the session token. Random in an opt-out, whose row only counts toward a limit.
@@ -756,7 +809,9 @@ CREATE TYPE shared.submission AS (
     options jsonb,
     subject_keys bytea[],
     -- Whether an equal open request may answer the submission, which reveals that request to the submitter.
-    may_repeat boolean
+    may_repeat boolean,
+    submitter text,
+    repeats_only_own boolean
 );
 
 CREATE TYPE shared.target AS (
