@@ -19,8 +19,8 @@ use tempfile::TempDir;
 use super::redis::write_url;
 use super::signals::send_signal;
 use super::suite::{
-    ExportItem, InjectedFault, TEST_LIMITS, TargetFixture, identifiers, secret_document,
-    with_withhold,
+    AcceptingConnector, ExportItem, InjectedFault, TEST_LIMITS, TargetFixture, identifiers,
+    secret_document, with_withhold,
 };
 use crate::servers::{temp_dir, wait_until};
 use crate::subnet::Subnet;
@@ -318,10 +318,13 @@ impl TargetFixture for NatsFixture {
     }
 
     fn connector_with(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
-        self.connect_with_limits(
-            &with_withhold(target("orders", "ORDERS", &SUBJECT_TEMPLATES), entries),
-            limits,
-        )
+        Box::new(AcceptingConnector {
+            inner: self.connect_with_limits(
+                &with_withhold(target("orders", "ORDERS", &SUBJECT_TEMPLATES), entries),
+                limits,
+            ),
+            accepted: &SUBJECT_TEMPLATES,
+        })
     }
 
     async fn seed_secret(

@@ -18,8 +18,8 @@ use tempfile::TempDir;
 
 use super::signals::send_signal;
 use super::suite::{
-    CANARY, ExportItem, InjectedFault, SECRET, TEST_LIMITS, TargetFixture, identifiers,
-    secret_document, test_subject, with_withhold,
+    AcceptingConnector, CANARY, ExportItem, InjectedFault, SECRET, TEST_LIMITS, TargetFixture,
+    identifiers, secret_document, test_subject, with_withhold,
 };
 use crate::servers::{WAIT_TIMEOUT, temp_dir, wait_until};
 use crate::subnet::Subnet;
@@ -282,7 +282,11 @@ impl TargetFixture for RedisFixture {
     fn connector_with(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let target = with_withhold(target("cache", &KEY_TEMPLATES), entries);
         let missing_dir = Path::new("/nonexistent");
-        build_connector(&target, missing_dir, self.credentials.path(), "x", limits).unwrap()
+        Box::new(AcceptingConnector {
+            inner: build_connector(&target, missing_dir, self.credentials.path(), "x", limits)
+                .unwrap(),
+            accepted: &KEY_TEMPLATES,
+        })
     }
 
     async fn seed_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {

@@ -31,8 +31,8 @@ pub use super::object_layout::{BUCKET, first_value};
 use super::object_layout::{ListedVersion, OBJECTS, PREFIXES, belongs_to, target_in};
 use super::signals::send_signal;
 use super::suite::{
-    CANARY, ExportItem, InjectedFault, TEST_LIMITS, TargetFixture, identifiers, secret_document,
-    with_withhold,
+    AcceptingConnector, CANARY, ExportItem, InjectedFault, TEST_LIMITS, TargetFixture, identifiers,
+    secret_document, with_withhold,
 };
 use crate::clusters;
 use crate::servers::{temp_dir, wait_until};
@@ -375,7 +375,10 @@ impl TargetFixture for S3Fixture {
             Some(cloud) => target_in(cloud.object_store(BUCKET)),
             None => target(&self.endpoint()),
         };
-        self.connector_within(&with_withhold(target, entries), limits)
+        Box::new(AcceptingConnector {
+            inner: self.connector_within(&with_withhold(target, entries), limits),
+            accepted: &PREFIXES,
+        })
     }
 
     async fn seed_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {

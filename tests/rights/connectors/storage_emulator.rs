@@ -17,10 +17,12 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use regex::Regex;
 use serde_json::Value;
 
-use super::object_layout::{BUCKET, ListedVersion, belongs_to, first_value, target_in};
+use super::object_layout::{BUCKET, ListedVersion, PREFIXES, belongs_to, first_value, target_in};
 use super::s3::S3Fixture;
 use super::signals::send_signal;
-use super::suite::{ExportItem, InjectedFault, TargetFixture, secret_document, with_withhold};
+use super::suite::{
+    AcceptingConnector, ExportItem, InjectedFault, TargetFixture, secret_document, with_withhold,
+};
 use crate::servers::temp_dir;
 
 pub struct EmulatorFixture {
@@ -138,7 +140,10 @@ impl TargetFixture for EmulatorFixture {
     fn connector_with(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let target = with_withhold(target_in(self.services.object_store(BUCKET)), entries);
         let missing_dir = Path::new("/nonexistent");
-        build_connector(&target, missing_dir, missing_dir, "x", limits).unwrap()
+        Box::new(AcceptingConnector {
+            inner: build_connector(&target, missing_dir, missing_dir, "x", limits).unwrap(),
+            accepted: &PREFIXES,
+        })
     }
 
     async fn seed_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {

@@ -11,10 +11,11 @@ use domicile_test_support::cloud_storage::{AZURE_CLIENT_ID, Cloud, SERVICE_ACCOU
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
-use super::object_layout::{BUCKET, target_in};
+use super::object_layout::{BUCKET, PREFIXES, target_in};
 use super::storage_model::{AZURE_CONTAINER_PATH, BucketModel, days_from_now, test_both_providers};
 use super::suite::{
-    ExportItem, TEST_LIMITS, erase, export, export_ok, identifiers, is_absent, probe, test_subject,
+    ExportItem, TEST_LIMITS, erase, export, export_accepting, export_ok, identifiers, is_absent,
+    probe, test_subject,
 };
 
 /// Objects of the first test subject.
@@ -252,9 +253,8 @@ async fn azure_rejects_identifier_with_backslash() {
                 .unwrap()
                 .remove(0)
                 .unwrap_err(),
-            export(&*connector, &subjects[0], usize::MAX)
+            export_accepting(&*connector, &subjects[0], &PREFIXES)
                 .await
-                .0
                 .unwrap_err(),
         ] {
             assert_eq!(failure.reason, FailureReason::Identifier, "{failure}");
