@@ -11,6 +11,8 @@
 //! - `export`: exports matching documents
 //! - `queries`: builds the query for one data subject
 //! - `array_elements`: selects a data subject's elements in a shared array
+//! - `shared_arrays`: stops an erasure or export that would affect the others in such an array
+//! - `scroll`: reads all documents that a query matches
 //! - `indices`: resolves a rule's index pattern and reads the index settings
 //! - `mappings`: determines whether a field supports exact matching
 //! - `validation`: rejects invalid rules without connecting
@@ -33,6 +35,8 @@ mod login;
 mod mappings;
 mod queries;
 mod responses;
+mod scroll;
+mod shared_arrays;
 mod validation;
 
 use std::path::{Path, PathBuf};
@@ -47,7 +51,9 @@ use self::client::OpenSearchClient;
 use self::erase::{PendingSubject, RuleEraser};
 use self::indices::ResolvedIndices;
 use self::queries::{SubjectQuery, any_of, subject_query, subjects_per_query};
+use self::shared_arrays::SharedArrayGuard;
 use self::validation::validate_rules;
+use crate::collateral_loss::CollateralLoss;
 use domicile_api::rights_targets::{IdentifierRequirements, IndexErasure};
 use domicile_erasure::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
@@ -169,31 +175,38 @@ impl OpenSearchConnector {
         (batch, failures)
     }
 
-    /// Refreshes the indices and counts each data subject's documents per rule.
+    /// Refreshes the indices and counts each data subject's documents per rule. For an erasure,
+    /// which has `guards`, fails those who share a document and resets their counts.
     async fn count_documents(
         &self,
         client: &OpenSearchClient,
         all_indices: &[ResolvedIndices],
         batch: &mut [BatchMember],
-        expects_documents: bool,
+        guards: Option<ErasureGuards<'_>>,
     ) -> Result<(), TargetError> {
         for (rule_index, (rule, indices)) in self.rules.iter().zip(all_indices).enumerate() {
             client.refresh(&rule.index).await?;
-            let queries: Vec<&Value> = batch
-                .iter()
-                .filter_map(|p| Some(&p.queries.get(rule_index)?.filter))
-                .collect();
-            let (index, primary_only) = (&rule.index, indices.segment_replication);
-            let counts = match expects_documents {
-                true => {
-                    client
-                        .count_each(index, &queries, None, primary_only)
-                        .await?
-                }
-                false => client.count(index, &queries, None, primary_only).await?,
+            let queries = Vec::from_iter(batch.iter().filter_map(|p| p.queries.get(rule_index)));
+            let counts: Vec<Result<u64, TargetError>> = if let Some(guards) = guards {
+                let guard = SharedArrayGuard {
+                    client,
+                    rule,
+                    indices,
+                    guards,
+                    loss: CollateralLoss::Documents,
+                };
+                guard.count(&queries).await?
+            } else {
+                let filters = Vec::from_iter(queries.iter().map(|query| &query.filter));
+                let counts = client.count(&rule.index, &filters, None, indices.segment_replication);
+                counts.await?.into_iter().map(Ok).collect()
             };
             for (member, count) in batch.iter_mut().zip(counts) {
-                member.counts.push(count);
+                member.counts.push(*count.as_ref().unwrap_or(&0));
+                member.failure = member.failure.take().or(count.err());
+                if member.failure.is_some() {
+                    member.counts.fill(0);
+                }
             }
         }
         Ok(())
@@ -247,7 +260,7 @@ impl OpenSearchConnector {
         let client = self.client(&self.erase_client)?;
         let all_indices = self.resolve_indices(&client).await?;
         let (mut batch, failures) = self.prepare_batch(&all_indices, subjects);
-        self.count_documents(&client, &all_indices, &mut batch, true)
+        self.count_documents(&client, &all_indices, &mut batch, Some(guards))
             .await?;
         self.guard_held_documents(&client, &all_indices, &mut batch, guards)
             .await?;
@@ -317,7 +330,7 @@ impl OpenSearchConnector {
             }
         }
         let (mut batch, failures) = self.prepare_batch(&all_indices, subjects);
-        self.count_documents(&client, &all_indices, &mut batch, false)
+        self.count_documents(&client, &all_indices, &mut batch, None)
             .await?;
         let absent = self.probe_result_without_data(&all_indices);
         Ok(collect_results(batch, failures, |counts| {
@@ -424,8 +437,17 @@ impl Connector for OpenSearchConnector {
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        self.export_guarded(subject, ErasureGuards::default(), to)
+    }
+
+    fn export_guarded<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        guards: ErasureGuards<'a>,
+        to: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         self.limits
-            .with_timeout(self.export_subject(subject, to))
+            .with_timeout(self.export_subject(subject, guards, to))
             .boxed()
     }
 

@@ -1,5 +1,5 @@
 //! Detects MongoDB and OpenSearch erasure rules that would also erase other data subjects' data.
-//! Both connectors use this module in their configuration checks.
+//! Both connectors use this module in their configuration checks, and for each request.
 //!
 //! A rule names the fields that select a data subject's documents. It erases too much in two cases:
 //!
@@ -99,6 +99,18 @@ pub fn relative_path<'f>(field: &'f str, array: &str) -> Option<&'f str> {
         return Some(rest);
     }
     rest.strip_prefix('.')
+}
+
+/// Returns whether a rule that matches on `field`, and deletes documents or the elements of
+/// `take_out`, erases this shared array whole.
+#[must_use]
+pub fn erases_whole_array(take_out: Option<&str>, field: &str, array: &str) -> bool {
+    let Some(take_out) = take_out else {
+        return true;
+    };
+    // The removed elements themselves contain an array with several data subjects.
+    let is_inside_element = relative_path(array, take_out).is_some_and(|rest| !rest.is_empty());
+    relative_path(field, take_out).is_some() && is_inside_element
 }
 
 /// Reports that a rule erases other data subjects' data. `container` is a collection or an index.

@@ -11,7 +11,9 @@ use super::json::to_export_record;
 use super::queries::{SubjectQuery, batch_filter, project_field, restrict_to_unerased};
 use super::values::{field_values, matches_any};
 use crate::collateral_loss::CollateralLoss;
-use crate::shared_documents::{find_shared_array, relative_path, shared_array_finding};
+use crate::shared_documents::{
+    erases_whole_array, find_shared_array, relative_path, shared_array_finding,
+};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::guards::ErasureGuards;
 use domicile_requests::model::Finding;
@@ -102,14 +104,9 @@ pub fn find_collateral_loss(
 
 /// Returns what the other data subjects in `array` would lose to a rule that matches on `field`.
 fn collateral_loss(rule: &CollectionErasure, field: &str, array: &str) -> Option<CollateralLoss> {
-    if let Some(take_out) = &rule.take_out {
-        // `takeOut` affects others only if a removed element itself holds several data subjects.
-        let deeper = relative_path(array, take_out).is_some_and(|rest| !rest.is_empty());
-        return (relative_path(field, take_out).is_some() && deeper)
+    if rule.take_out.is_some() || rule.clear_fields.is_empty() {
+        return erases_whole_array(rule.take_out.as_deref(), field, array)
             .then_some(CollateralLoss::Documents);
-    }
-    if rule.clear_fields.is_empty() {
-        return Some(CollateralLoss::Documents);
     }
     let mut cleared = rule.clear_fields.iter();
     let is_cleared = |field: &String| {

@@ -20,9 +20,16 @@ pub struct ElementCondition {
     pub folded: Vec<String>,
 }
 
+impl ElementCondition {
+    #[must_use]
+    pub fn accepts(&self, text: &str) -> bool {
+        self.texts.iter().any(|own| own == text) || self.folded.contains(&text.to_lowercase())
+    }
+}
+
 /// Removes the elements of the array `params.list` that match an entry of `params.people`.
 ///
-/// `matches_condition` and `select_elements` implement the same matching in Rust. Each entry of
+/// `has_value` and `select_elements` implement the same matching in Rust. Each entry of
 /// `people` is one data subject's list of `ElementCondition`s.
 const REMOVAL_SCRIPT: &str = r"
 boolean has(def value, String path, def texts, def folded) {
@@ -121,8 +128,11 @@ fn select_elements(
         }
         (item, None) => {
             let mut conditions = subject_conditions.iter();
-            let is_match =
-                conditions.all(|c| c.paths.iter().any(|path| matches_condition(item, path, c)));
+            let is_match = conditions.all(|c| {
+                c.paths
+                    .iter()
+                    .any(|path| has_value(item, path, &|text| c.accepts(text)))
+            });
             is_match.then(|| item.clone())
         }
         (Value::Object(fields), Some(array_path)) => {
@@ -137,23 +147,18 @@ fn select_elements(
     }
 }
 
-fn matches_condition(value: &Value, path: &str, condition: &ElementCondition) -> bool {
+/// Returns whether the text of any value at `path` satisfies `test`.
+#[must_use]
+pub fn has_value(value: &Value, path: &str, test: &dyn Fn(&str) -> bool) -> bool {
     match value {
-        Value::Array(items) => items
-            .iter()
-            .any(|item| matches_condition(item, path, condition)),
+        Value::Array(items) => items.iter().any(|item| has_value(item, path, test)),
         Value::Object(fields) if !path.is_empty() => path_splits(path).any(|(head, tail)| {
             let value = fields.get(head);
-            value.is_some_and(|value| matches_condition(value, tail.unwrap_or_default(), condition))
+            value.is_some_and(|value| has_value(value, tail.unwrap_or_default(), test))
         }),
         Value::Null | Value::Object(_) => false,
-        value if path.is_empty() => {
-            let text = value
-                .as_str()
-                .map_or_else(|| value.to_string(), str::to_owned);
-            condition.texts.contains(&text) || condition.folded.contains(&text.to_lowercase())
-        }
-        _ => false,
+        Value::String(text) => path.is_empty() && test(text),
+        value => path.is_empty() && test(&value.to_string()),
     }
 }
 

@@ -245,8 +245,7 @@ impl OpenSearchClient {
         self.count_each(index, queries, only, primary_only).await
     }
 
-    /// Like [`Self::count`], but faster if documents are expected.
-    pub async fn count_each(
+    async fn count_each(
         &self,
         index: &str,
         queries: &[&Value],
@@ -263,7 +262,8 @@ impl OpenSearchClient {
         parse_counts(&response, queries.len(), index)
     }
 
-    async fn aggregate(
+    /// Runs aggregations. The caller must check that the response is complete.
+    pub async fn aggregate(
         &self,
         index: &str,
         aggregations: Value,
@@ -394,12 +394,10 @@ impl OpenSearchClient {
     pub async fn start_scroll(
         &self,
         index: &str,
-        query: &Value,
-        page_size: usize,
+        body: &Value,
         max_bytes: usize,
         primary_only: bool,
     ) -> Result<Option<ScrollPage>, TargetError> {
-        let body = json!({"size": page_size, "sort": ["_doc"], "query": query});
         let preference = if primary_only {
             "&preference=_primary"
         } else {
@@ -408,7 +406,7 @@ impl OpenSearchClient {
         let options = format!(
             "scroll={SCROLL_KEEP_ALIVE}&allow_partial_search_results=false{preference}&{EXPAND_ALL_INDICES}"
         );
-        self.fetch_page(&[index, "_search"], &options, &body, max_bytes, index)
+        self.fetch_page(&[index, "_search"], &options, body, max_bytes, index)
             .await
     }
 

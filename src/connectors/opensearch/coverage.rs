@@ -16,7 +16,7 @@ use super::indices::{ResolvedIndices, field_prefix};
 use super::queries::only_filter_query;
 use crate::collateral_loss::CollateralLoss;
 use crate::shared_documents::{
-    find_shared_array, polymorphic_id_finding, relative_path, shared_array_finding,
+    erases_whole_array, find_shared_array, polymorphic_id_finding, shared_array_finding,
 };
 use domicile_api::rights_targets::IndexErasure;
 use domicile_requests::model::{Finding, Severity};
@@ -67,13 +67,13 @@ impl OpenSearchClient {
             for document in documents.filter_map(|document| document.get("_source")) {
                 let shared_arrays = sources.iter().filter_map(|field| {
                     let array = find_shared_array(document, field)?;
-                    erases_whole_array(rule, field, &array).then_some(array)
+                    erases_whole_array(rule.take_out.as_deref(), field, &array).then_some(array)
                 });
-                // Unlike in MongoDB, an erasure does not read the documents that it matches.
-                findings.extend(shared_arrays.map(|array| Finding {
-                    blocks_erasure: true,
-                    ..shared_array_finding(index, &array, CollateralLoss::Documents)
-                }));
+                findings.extend(
+                    shared_arrays.map(|array| {
+                        shared_array_finding(index, &array, CollateralLoss::Documents)
+                    }),
+                );
             }
         }
         Ok(findings.into_iter().collect())
@@ -171,16 +171,6 @@ fn sibling_fields<'m>(
     }
     let fields = object.get("properties")?.as_object()?;
     Some(fields.keys().map(String::as_str))
-}
-
-/// Returns whether the rule erases this shared array whole.
-fn erases_whole_array(rule: &IndexErasure, field: &str, array: &str) -> bool {
-    let Some(take_out) = &rule.take_out else {
-        return true;
-    };
-    // The removed elements themselves contain an array with several data subjects.
-    let is_inside_element = relative_path(array, take_out).is_some_and(|rest| !rest.is_empty());
-    relative_path(field, take_out).is_some() && is_inside_element
 }
 
 /// Reports that no document matches the rule's `only` filter.

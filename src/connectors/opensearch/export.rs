@@ -1,33 +1,29 @@
 //! Exports a data subject's OpenSearch documents for an access request. The documents are selected
 //! by the same rules (an index and the fields to match) as in an erasure.
 //!
-//! Documents are read with a scroll search, which sees a consistent snapshot and reports the total.
-//! A result that falls short of the total is an error. A document that matches several rules is
-//! exported once.
+//! A document that matches several rules is exported once.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::OpenSearchConnector;
 use super::array_elements::extract_subject_elements;
 use super::client::OpenSearchClient;
-use super::error::unexpected_response;
 use super::indices::ResolvedIndices;
 use super::queries::SubjectQuery;
-use super::responses::{Document, ScrollPage};
+use super::responses::Document;
+use super::scroll::Scroll;
+use super::shared_arrays::SharedArrayGuard;
+use crate::collateral_loss::CollateralLoss;
 use domicile_api::rights_targets::IndexErasure;
-use domicile_cloud::http::MAX_RESPONSE_BYTES;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::parse_json_lossless;
+use domicile_erasure::guards::ErasureGuards;
 use domicile_requests::evidence::Evidence;
 use domicile_shared::target_error::{FailureReason, TargetError};
-
-/// Page sizes to try in order, as (documents, maximum bytes). If a page is too large, documents are
-/// read one at a time.
-const PAGE_LIMITS: [(usize, usize); 2] = [(100, 2 << 20), (1, MAX_RESPONSE_BYTES)];
 
 /// The state of one data subject's export.
 struct DocumentExporter<'a> {
@@ -43,6 +39,7 @@ impl OpenSearchConnector {
     pub(super) async fn export_subject(
         &self,
         subject: Subject<'_>,
+        guards: ErasureGuards<'_>,
         writer: &mut dyn ExportWriter,
     ) -> Result<Evidence, TargetError> {
         let client = self.client(&self.probe_client)?;
@@ -61,6 +58,14 @@ impl OpenSearchConnector {
         let queries = batch.iter().flat_map(|member| &member.queries);
         for ((rule, indices), query) in self.rules.iter().zip(&all_indices).zip(queries) {
             client.refresh(&rule.index).await?;
+            let guard = SharedArrayGuard {
+                client: &client,
+                rule,
+                indices,
+                guards,
+                loss: CollateralLoss::Confidentiality,
+            };
+            guard.check(query).await?;
             let count = exporter.export_matches(rule, query, indices);
             counts.push(count.await?);
         }
@@ -87,55 +92,25 @@ impl DocumentExporter<'_> {
                 .restrict_to_matching_indices(index, &filter, all_indices, primary_only)
                 .await?;
         }
-        for (page_size, max_bytes) in PAGE_LIMITS {
-            let first_page =
-                self.client
-                    .start_scroll(index, &filter, page_size, max_bytes, primary_only);
-            let Some(mut page) = first_page.await? else {
-                continue;
-            };
-            let completed = self.export_pages(rule, query, &mut page, max_bytes).await;
-            self.client.clear_scroll(&page.scroll_id).await;
-            if completed? {
-                return Ok(u64::try_from(self.exported.len() - exported_before).unwrap_or(u64::MAX));
-            }
-        }
-        let message = format!(
-            "failed to export from index {index}: a document exceeds {} MiB; export it manually",
-            MAX_RESPONSE_BYTES >> 20
-        );
-        Err(TargetError::new(FailureReason::Refused, message))
+        let mut scroll = Scroll::new(self.client, index, json!({"query": filter}), primary_only);
+        let result = self.export_pages(rule, query, &mut scroll).await;
+        scroll.close().await;
+        result?;
+        Ok(u64::try_from(self.exported.len() - exported_before).unwrap_or(u64::MAX))
     }
 
-    /// Exports this page and all following pages. Returns `false` if a page exceeded `max_bytes`.
     async fn export_pages(
         &mut self,
         rule: &IndexErasure,
         query: &SubjectQuery,
-        page: &mut ScrollPage,
-        max_bytes: usize,
-    ) -> Result<bool, TargetError> {
-        let (total, mut received, index) = (page.total, 0, &rule.index);
-        while !page.documents.is_empty() {
-            for document in std::mem::take(&mut page.documents) {
-                received += 1;
+        scroll: &mut Scroll<'_>,
+    ) -> Result<(), TargetError> {
+        while let Some(documents) = scroll.next_page().await? {
+            for document in documents {
                 self.export_document(rule, query, document).await?;
             }
-            let next_page = self
-                .client
-                .continue_scroll(index, &page.scroll_id, max_bytes);
-            let Some(next_page) = next_page.await? else {
-                return Ok(false);
-            };
-            *page = next_page;
         }
-        if received != total {
-            return Err(unexpected_response(
-                index,
-                "the number of documents returned differs from the reported total",
-            ));
-        }
-        Ok(true)
+        Ok(())
     }
 
     /// Writes a document unless it was exported before. If the rule names a shared array

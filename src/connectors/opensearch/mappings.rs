@@ -15,6 +15,8 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 const MAX_TERM_BYTES: usize = 32766;
 /// Maximum length of a document ID.
 const MAX_ID_BYTES: usize = 512;
+/// The `ignore_above` of dynamic mappings, which no email address exceeds.
+const DYNAMIC_IGNORE_ABOVE: usize = 256;
 
 /// How a field is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +47,8 @@ pub struct FieldMapping {
     pub source_paths: BTreeSet<String>,
     /// Whether a normalizer changes the value before comparison, usually to lowercase.
     pub normalized: bool,
+    /// Whether an aggregation sees every identifier in the field.
+    pub countable: bool,
 }
 
 /// The result of looking up a field name in a mapping.
@@ -69,6 +73,7 @@ impl FieldMapping {
             ignore_malformed: false,
             source_paths: BTreeSet::new(),
             normalized: false,
+            countable: false,
         }
     }
 
@@ -88,6 +93,7 @@ impl FieldMapping {
         self.ignore_malformed |= other.ignore_malformed;
         self.source_paths.extend(other.source_paths);
         self.normalized |= other.normalized;
+        self.countable &= other.countable;
         Some(self)
     }
 }
@@ -215,17 +221,24 @@ fn parse_leaf(name: &str, node: &Value, nested: Option<&str>, settings: &Value) 
         Value::String(text) => text.clone(),
         other => other.to_string(),
     });
+    let ignore_above = ignore_above
+        .filter(|_| kind == FieldKind::Keyword)
+        .and_then(|n| usize::try_from(n).ok());
+    let doc_values = node.get("doc_values").and_then(Value::as_bool);
+    let skips_values = match kind {
+        FieldKind::Keyword => ignore_above.is_some_and(|limit| limit < DYNAMIC_IGNORE_ABOVE),
+        FieldKind::Integer(..) => ignore_malformed,
+    };
     FieldLookup::Searchable(FieldMapping {
         kind,
         nested_path: nested.map(str::to_owned),
-        ignore_above: ignore_above
-            .filter(|_| kind == FieldKind::Keyword)
-            .and_then(|n| usize::try_from(n).ok()),
+        ignore_above,
         max_bytes: MAX_TERM_BYTES,
         null_values: null_value.into_iter().collect(),
         ignore_malformed,
         source_paths: [name.to_owned()].into(),
         normalized: text("normalizer").is_some(),
+        countable: doc_values.unwrap_or(text("type") != Some("wildcard")) && !skips_values,
     })
 }
 

@@ -33,6 +33,8 @@ pub struct SubjectQuery {
     pub filter: Value,
     /// Matches the data subject's elements in the rule's `takeOut` array.
     pub element_conditions: Vec<ElementCondition>,
+    /// Matches the data subject's values in each field, with paths from the document's root.
+    pub own_values: Vec<ElementCondition>,
     /// The number of clauses that `filter` has for email addresses.
     pub address_clauses: usize,
 }
@@ -135,6 +137,7 @@ struct QueryBuilder<'r> {
     /// Clauses, grouped by the path of their enclosing `nested` field.
     clauses: BTreeMap<Option<&'r str>, Vec<Value>>,
     element_conditions: Vec<ElementCondition>,
+    own_values: Vec<ElementCondition>,
     address_clauses: usize,
     /// Set if a field cannot hold any of the values, so that the query matches nothing.
     unsatisfiable: bool,
@@ -147,6 +150,14 @@ impl<'r> QueryBuilder<'r> {
         let texts = || values.iter().filter_map(Value::as_str);
         // The server rejects `case_insensitive` for the fields that are not in `_source`, such as `_id`.
         let ignores_case = |text: &&str| !field.source_paths.is_empty() && is_email_address(text);
+        let own = ElementCondition {
+            paths: field.source_paths.iter().cloned().collect(),
+            texts: values.iter().flat_map(source_texts).collect(),
+            folded: texts()
+                .filter(|text| field.normalized || ignores_case(text))
+                .map(str::to_lowercase)
+                .collect(),
+        };
         if let Some(array) = &rule.take_out
             && relative_path(name, array).is_some()
         {
@@ -154,13 +165,10 @@ impl<'r> QueryBuilder<'r> {
             let paths = paths.filter_map(|path| relative_path(path, array));
             self.element_conditions.push(ElementCondition {
                 paths: paths.map(str::to_owned).collect(),
-                texts: values.iter().flat_map(source_texts).collect(),
-                folded: texts()
-                    .filter(|text| field.normalized || ignores_case(text))
-                    .map(str::to_lowercase)
-                    .collect(),
+                ..own.clone()
             });
         }
+        self.own_values.push(own);
         let clauses = self
             .clauses
             .entry(field.nested_path.as_deref())
@@ -187,6 +195,7 @@ impl<'r> QueryBuilder<'r> {
             return SubjectQuery {
                 filter,
                 element_conditions,
+                own_values: self.own_values,
                 address_clauses: 0,
             };
         }
@@ -204,6 +213,7 @@ impl<'r> QueryBuilder<'r> {
         SubjectQuery {
             filter,
             element_conditions,
+            own_values: self.own_values,
             address_clauses: self.address_clauses,
         }
     }

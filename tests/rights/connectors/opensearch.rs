@@ -409,8 +409,7 @@ impl TargetFixture for OpenSearchFixture {
     async fn seed(&self, subject: &Identifiers) {
         let identifier = |name: &str| subject.values(name).first().cloned().unwrap_or_default();
         let order = json!({"customer": {"id": identifier("customerId")}, "total": 7});
-        // The visit also has a second guest, who is not the subject.
-        let guests = json!([{"id": identifier("customerId"), "email": identifier("email")}, {"id": "0", "email": "x"}]);
+        let guests = json!([{"id": identifier("customerId"), "email": identifier("email")}]);
         let documents = [
             ("orders-1", order.clone()),
             ("orders-1", order.clone()),

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use domicile::api::rights_targets::IndexErasure;
 use domicile::connectors::FailureReason;
+use domicile::erasure::guards::ErasureGuards;
 use domicile::requests::model::{Identifiers, Severity};
 use serde_json::{Value, json};
 
 use super::opensearch::{OpenSearchFixture, rule};
 use super::suite::{
-    ExportItem, TargetFixture, assert_absent, assert_hold_stops_only_first, erase, erase_ok,
-    export_ok, identifiers,
+    ExportItem, TargetFixture, as_subjects, assert_absent, assert_hold_stops_only_first, erase,
+    erase_ok, export_accepting, export_ok, identifiers,
 };
 use crate::servers::wait_until;
 
@@ -54,7 +55,7 @@ async fn removes_subject_from_shared_document_and_keeps_others() {
     let findings = findings.check().await.unwrap();
     let omissions = findings
         .iter()
-        .filter(|f| f.severity == Severity::Omission && f.blocks_erasure);
+        .filter(|f| f.severity == Severity::Omission && !f.blocks_erasure);
     let omissions: Vec<_> = omissions.filter_map(|f| f.about.as_deref()).collect();
     assert_eq!(
         omissions,
@@ -245,4 +246,103 @@ async fn hold_protects_shared_documents_but_not_the_elements_of_others() {
     assert_eq!(sources(&fixture, "mail").await, [held_mail]);
     let chat = json!({"members": ["a@x.y", BOB]});
     assert_eq!(sources(&fixture, "chat").await, [chat]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: OpenSearch is a large program that `make setup` doesn't install"]
+async fn shared_array_outside_the_sample_stops_only_its_own_requests() {
+    let fixture = OpenSearchFixture::new().await;
+    let household = |id: i32| match id {
+        2500 => json!({"members": [{"email": ADA}, {"email": BOB}]}),
+        2501 => json!({"members": [{"email": "cy@x.y"}, {"email": "CY@x.y"}]}),
+        _ => json!({"members": [{"email": format!("{id}@x.y")}]}),
+    };
+    let mut documents = Vec::from_iter((0..5000).map(|id| ("household", household(id))));
+    documents.push(("mail", json!({"to": ADA})));
+    fixture.server.index_documents(&documents).await;
+    let rules = [
+        rule("mail", &[("to.keyword", "email")]),
+        rule("household", &[("members.email.keyword", "email")]),
+    ];
+    let connector = fixture.connector_for_rules("households", &rules);
+    let people = [ADA, "7@x.y", "cy@x.y"].map(batch_with_email).concat();
+
+    let export = export_accepting(&*connector, &people[0], &[]).await;
+    let error = export.unwrap_err();
+    assert_eq!(error.reason, FailureReason::Refused);
+    assert!(error.detail.contains("`household.members`"), "{error}");
+    for single in &people[1..] {
+        assert_eq!(export_ok(&*connector, single).await.1.len(), 1);
+    }
+    let accepted = export_accepting(&*connector, &people[0], &["household.members"]).await;
+    assert_eq!(accepted.unwrap().len(), 2);
+
+    let results = erase(&*connector, &people).await.unwrap();
+    let error = results[0].as_ref().unwrap_err();
+    assert_eq!(error.reason, FailureReason::Refused);
+    assert!(error.detail.contains("takeOut: members"), "{error}");
+    assert!(!error.maybe_applied && !error.detail.contains("canary"));
+    for result in &results[1..] {
+        assert_eq!(result.as_ref().unwrap().found(), Some(true));
+    }
+
+    let guards = ErasureGuards {
+        accepted_omissions: &["household.members"],
+        ..ErasureGuards::default()
+    };
+    let subjects = as_subjects(&people[..1]);
+    let results = connector.erase_guarded(&subjects, guards).await.unwrap();
+    // The refused erasure has deleted nothing, under either rule.
+    let documents = json!({"mail": 1, "household": 1});
+    assert_eq!(results[0].as_ref().unwrap()["documents"], documents);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: OpenSearch is a large program that `make setup` doesn't install"]
+async fn detects_shared_array_with_any_mapping() {
+    let fixture = OpenSearchFixture::new().await;
+    let keyword = json!({"type": "keyword"});
+    let mapping = |kind: &str, id: Value| {
+        let members = json!({"type": kind, "properties": {"id": id}});
+        json!({"properties": {"team": {"type": kind, "properties": {"members": members}}}})
+    };
+    let object = |id: Value| mapping("object", id);
+    let mut excluded = object(keyword.clone());
+    excluded["_source"] = json!({"excludes": ["team.members.id"]});
+    let cases = [
+        ("nested", mapping("nested", keyword.clone())),
+        ("wildcard", object(json!({"type": "wildcard"}))),
+        (
+            "no-doc-values",
+            object(json!({"type": "keyword", "doc_values": false})),
+        ),
+        (
+            "short",
+            object(json!({"type": "keyword", "ignore_above": 3})),
+        ),
+        (
+            "malformed",
+            object(json!({"type": "long", "ignore_malformed": true})),
+        ),
+        ("excluded", excluded),
+        ("take-out", object(keyword)),
+    ];
+    let people = ["1", "2"].map(batch_with_email).concat();
+    for (index, mappings) in cases {
+        let (path, body) = (format!("/{index}"), json!({"mappings": mappings}));
+        fixture.server.request("PUT", &path, &body).await;
+        let teams = [json!([{"id": "1"}, {"id": "other"}]), json!([{"id": "2"}])];
+        let documents = teams.map(|members| (index, json!({"team": [{"members": members}]})));
+        fixture.server.index_documents(&documents).await;
+        let mut rule = rule(index, &[("team.members.id", "email")]);
+        rule.take_out = (index == "take-out").then(|| "team".into());
+        let connector = fixture.connector_for_rules(index, &[rule]);
+        let export = export_accepting(&*connector, &people[0], &[]).await;
+        let results = erase(&*connector, &people).await.unwrap();
+        for error in [&export.unwrap_err(), results[0].as_ref().unwrap_err()] {
+            let omission = format!("`{index}.team.members");
+            assert!(error.detail.contains(&omission), "{error}");
+        }
+        assert_eq!(results[1].as_ref().unwrap().found(), Some(true), "{index}");
+    }
 }

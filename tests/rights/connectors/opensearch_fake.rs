@@ -312,7 +312,9 @@ impl FakeState {
                     ids.iter().filter_map(|id| self.searchable.get(id)).sum()
                 };
                 let buckets = filters.as_array().unwrap().iter().map(count);
-                let buckets: Vec<Value> = buckets.map(|n| json!({"doc_count": n})).collect();
+                let buckets: Vec<Value> = buckets
+                    .map(|n| json!({"doc_count": n, "field0": {"value": n}}))
+                    .collect();
                 json!({"timed_out": false, "_shards": shards, "aggregations": {"people": {"buckets": buckets}}})
             }
             "_delete_by_query" => return self.delete_by_query(&request.body),

@@ -220,7 +220,10 @@ async fn pattern_may_have_more_shards_than_scroll_contexts() {
     for index in ["day-1", "day-2", "day-3"] {
         let settings = json!({"settings": {"number_of_shards": 45}});
         server.request("PUT", &format!("/{index}"), &settings).await;
-        server.index_documents(&[(index, json!({"id": 1}))]).await;
+        // An array makes the connector read the documents before it deletes them.
+        server
+            .index_documents(&[(index, json!({"id": [1, 1]}))])
+            .await;
     }
     let others = ["day-1", "day-3"].map(|index| (index, json!({"id": 2})));
     server.index_documents(&others).await;

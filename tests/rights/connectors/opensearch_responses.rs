@@ -47,6 +47,9 @@ async fn erasure_counts_deletes_and_recounts_documents() {
         assert!(request.line.contains(" /below/orders/"), "{}", request.line);
         assert!(!request.line.contains("7301994"), "{}", request.line);
     }
+    // Documents with a single value need no search for shared arrays besides the two counts.
+    let searches = requests.iter().filter(|r| r.line.contains("/_search"));
+    assert_eq!(searches.count(), 2);
     let deletion = requests
         .iter()
         .find(|a| a.line.contains("_delete_by_query"));
