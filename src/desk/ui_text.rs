@@ -468,7 +468,7 @@ pub fn describe_blocker(target: Option<&str>, reason: &str, detail: Option<&str>
         ),
         "hold-incomplete" => (
             format!("deletions in {target} are paused because a legal hold lacks an identifier that this system uses"),
-            "Ask whoever manages legal holds to place it again with that identifier.",
+            "Ask a user who manages legal holds to place it again with that identifier.",
         ),
         "hold-unresolved" => (
             format!("deletions in {target} are paused until the account of a new legal hold is looked up"),

@@ -10,7 +10,7 @@ use domicile_shared::backoff::Backoff;
 /// How long ready workers repeat a failed check. This outlasts a store's pending grant.
 const ATTEMPT_DURATION: Duration = Duration::from_secs(90);
 /// The time between two attempts, during which the pools can scale to zero.
-const PAUSE: Backoff = Backoff::new(Duration::from_secs(120), Duration::from_secs(3600));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(120), Duration::from_secs(3600));
 
 #[derive(Default)]
 pub struct RuleCheckSchedule {
@@ -57,7 +57,7 @@ impl RuleCheckSchedule {
             .is_some();
         if is_over {
             self.failed_attempts = self.failed_attempts.saturating_add(1);
-            self.paused_until = Some(now + PAUSE.delay_after(self.failed_attempts));
+            self.paused_until = Some(now + RETRY_BACKOFF.delay_after(self.failed_attempts));
         }
         !is_over
     }
