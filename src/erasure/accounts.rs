@@ -3,13 +3,14 @@
 //! [`ambiguity`] performs I/O.
 
 pub mod ambiguity;
+pub(crate) mod qualified_ids;
 
 use std::collections::BTreeMap;
 
 use crate::polymorphic_columns::normalize_name;
 use crate::reach::{BoundRules, Reach};
 use crate::schema::{Column, Schema, Table, TableKind, TypeClass};
-use crate::table_name_matching::{NameMatch, entity_name, is_generic, is_named_after, match_name};
+use crate::table_name_matching::{entity_name, is_generic, is_named_after, is_row_id};
 use domicile_api::rights_targets::{Resolution, TableErasure};
 use domicile_api::schema_pattern::SchemaPattern;
 use domicile_requests::model::{Finding, Severity};
@@ -168,11 +169,9 @@ pub(crate) fn check_partial_keys(reach: &Reach<'_>) -> Vec<Finding> {
     let account_rules = accounts.map(|table| (table, searching_rules(reach, table)));
     let mut findings = Vec::new();
     for table in &reach.schema.tables {
-        for rule in searching_rules(reach, table) {
-            // A suffix would also match a join table, such as `group_users`.
-            let is_id = |column: &String| {
-                is_generic(column) || match_name(column, &table.name) == NameMatch::Exact
-            };
+        let rules = reach.graph.own_rules_of(table.oid).map(|(_, rule)| rule);
+        for rule in rules.filter(|rule| rule.joined_tables().next().is_none()) {
+            let is_id = |column: &String| is_row_id(column, &table.name);
             let is_history = accounts.is_some_and(|accounts| is_history(table, rule, accounts));
             let missing = if table.holds_people()
                 || accounts.is_some_and(|a| a.oid == table.oid)
@@ -184,14 +183,15 @@ pub(crate) fn check_partial_keys(reach: &Reach<'_>) -> Vec<Finding> {
             };
             let missing = missing.or_else(|| {
                 let (accounts, rules) = account_rules.as_ref()?;
-                (rules.iter()).find_map(|other| missing_qualifiers(table, rule, accounts, other))
+                (rules.iter()).find_map(|other| missing_qualifiers(rule, accounts, other))
             });
             let Some(missing) = missing else { continue };
             let name = reach.name(table);
             let searched: Vec<&str> = rule.columns.keys().map(String::as_str).collect();
             let detail = format!(
                 "a rule for {name} searches by {}, which is only a part of an account's key, so it selects the rows of every account with \
-                 that value: add {} to the rule's `where`. If the value means the same person in all rows, accept this omission",
+                 that value: add the counterpart of {} to the rule's `where`, or use `follow`. If the value means the same person in all rows, \
+                 accept this omission",
                 searched.join(", "),
                 missing.join(", ")
             );
@@ -243,24 +243,29 @@ fn missing_key_columns<'t>(
     keys().find(is_used).filter(|_| !selects_one).map(missing)
 }
 
-/// Returns the columns, such as `tenant_id`, that `account_rule` needs beside an account's ID, and that `rule`
-/// ignores although it searches by that ID.
+/// Returns the columns of `accounts`, such as `tenant_id`, that `account_rule` needs beside an account's ID,
+/// and that `rule` ignores although it searches by that ID. Its own table may name them otherwise, or lack them.
 fn missing_qualifiers<'t>(
-    table: &'t Table,
     rule: &TableErasure,
-    accounts: &Table,
+    accounts: &'t Table,
     account_rule: &TableErasure,
 ) -> Option<Vec<&'t str>> {
-    let (used, unused): (Vec<_>, Vec<_>) = (account_rule.columns.iter())
-        .filter(|(column, _)| accounts.primary_key.contains(column))
-        .partition(|(_, identifier)| rule.columns.values().any(|name| name == *identifier));
-    let is_ambiguous_id = |(column, _): &(&String, &String)| {
-        is_own_id(accounts, column) && accounts.column(column).is_some_and(|c| !c.unique)
+    let is_used = |column: &String| {
+        let identifier = account_rule.columns.get(column);
+        identifier.is_some_and(|identifier| rule.columns.values().any(|name| name == identifier))
     };
-    let missing = unused.iter().filter_map(|(name, _)| table.column(name));
-    let missing: Vec<&str> = missing
-        .map(|column| column.name.as_str())
-        .filter(|column| !compares(rule, column))
-        .collect();
-    (used.iter().any(is_ambiguous_id) && !missing.is_empty()).then_some(missing)
+    let is_ambiguous_id = |name: &String| {
+        let is_ambiguous = |column: &Column| !column.unique && column.class() != TypeClass::Uuid;
+        is_own_id(accounts, name) && accounts.column(name).is_some_and(is_ambiguous)
+    };
+    let is_missing = |column: &&String| match account_rule.only.get(*column) {
+        Some(constant) => rule.only.values().all(|value| value != constant),
+        None => account_rule.columns.contains_key(*column) && !is_used(column),
+    };
+    let key = &accounts.primary_key;
+    let missing = key.iter().filter(is_missing);
+    let missing = missing.filter(|column| !compares(rule, column));
+    let missing: Vec<&str> = missing.map(String::as_str).collect();
+    let searches_by_id = key.iter().any(|c| is_used(c) && is_ambiguous_id(c));
+    (searches_by_id && !missing.is_empty()).then_some(missing)
 }

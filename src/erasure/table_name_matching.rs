@@ -59,6 +59,12 @@ pub fn is_named_after(name: &str, table: &str) -> bool {
     match_name(name, table) != NameMatch::Unrelated
 }
 
+/// Returns whether a column is named as the ID of its own rows: `id`, or `user_id` in `users`, but not in the
+/// join table `group_users`.
+pub fn is_row_id(column: &str, table: &str) -> bool {
+    is_generic(column) || match_name(column, table) == NameMatch::Exact
+}
+
 /// Returns whether a table's name contains another's, as the names of archive tables and shards do:
 /// `users_archive` or `deleted_users` for `users`.
 pub fn is_variant_of(table: &str, original: &str) -> bool {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::accounts::ambiguity::AccountRules;
-use crate::accounts::check_partial_keys;
+use crate::accounts::{check_partial_keys, qualified_ids};
 use crate::connector::Connector;
 use crate::content_scan::find_sign_up_columns;
 use crate::coverage::merge_omissions;
@@ -115,6 +115,7 @@ impl TargetChecker {
             self.dependencies = Arc::new(dependencies);
             self.accounts = Arc::new(accounts);
         }
+        findings.extend(qualified_ids::check(context.target, context.all_targets));
         findings.sort_by_key(|finding| finding.severity);
         Ok(findings)
     }

@@ -181,6 +181,7 @@ async fn rule_on_a_part_of_an_accounts_key_blocks_erasures() {
         CREATE TABLE account (id int, created_at date, PRIMARY KEY (id, created_at)); \
         CREATE TABLE account_history (id int, revision int, PRIMARY KEY (id, revision)); \
         CREATE TABLE account_badge (tenant_id int, id int, PRIMARY KEY (tenant_id, id)); \
+        CREATE TABLE event (org int, customer_id int); \
         CREATE TABLE seat (id int, tenant_id int, PRIMARY KEY (id, tenant_id)); \
         CREATE TABLE login (account_id int, n int, PRIMARY KEY (account_id, n))";
     let beside_account = |table| {
@@ -192,6 +193,12 @@ async fn rule_on_a_part_of_an_accounts_key_blocks_erasures() {
     for fixture in SqlFixture::both(schema).await {
         for (rules, expected) in [
             (BY_ID.to_owned(), "partial key of customer"),
+            (format!("{whole}, {{table: event, where: {{customer_id: customerId}}}}"), "partial key of event"),
+            (format!("{whole}, {{table: event, where: {{org: tenantId, customer_id: customerId}}}}"), ""),
+            (
+                "{table: customer, where: {id: customerId}, only: {tenant_id: '1'}}, {table: event, where: {customer_id: customerId}}".into(),
+                "partial key of event",
+            ),
             (beside_account("account_badge"), "partial key of account_badge"),
             (beside_account("seat"), "partial key of seat"),
             ("{table: customer, where: {id: customerId}, only: {tenant_id: '1'}}".into(), ""),
