@@ -217,13 +217,14 @@ fn push_literal(segments: &mut Vec<Segment>, character: char) {
     }
 }
 
-/// Returns every combination of the values of these identifiers, in all spellings. Fails if an
-/// identifier is missing or there are too many values.
+/// Returns every combination of the values of these identifiers, in all spellings. There is none
+/// if identity resolution has waived one of them. Fails if another identifier is missing or there
+/// are too many values.
 pub fn identifier_combinations<'n>(
     identifiers: &Identifiers,
     names: &'n [String],
 ) -> Result<Vec<BTreeMap<&'n str, String>>, TargetError> {
-    for name in names {
+    for name in names.iter().filter(|name| !identifiers.is_waived(name)) {
         required_value(identifiers, name)?;
     }
     check_combination_limit(identifiers, names)?;

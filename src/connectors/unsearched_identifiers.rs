@@ -2,8 +2,9 @@
 //!
 //! A target's rules can find a data subject by alternative identifiers, such as a customer ID or an
 //! email address. A request with only the customer ID misses data that is stored under the email
-//! address alone. The wrapper notes the missing identifier in the evidence (the stored record of
-//! the operation), so that the evidence does not overstate the search.
+//! address alone. Connectors also skip the rules whose identifier identity resolution has waived.
+//! The wrapper notes the missing identifier in the evidence (the stored record of the operation),
+//! so that the evidence does not overstate the search.
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -15,16 +16,11 @@ use domicile_requests::evidence::{Evidence, Fact};
 use domicile_requests::model::Finding;
 use domicile_requests::workflow_file::Target;
 
-/// Wraps `inner` if the target can be searched without one of its identifiers: it has alternative
-/// rules, or is a SQL database, where identity resolution can waive an identifier.
+/// Wraps `inner`, the connector of `target`.
 pub fn report_unsearched(inner: Box<dyn Connector>, target: &Target) -> Box<dyn Connector> {
-    let requirements = target.system.requirements();
-    if target.system.sql_rules().is_none() && !requirements.has_alternatives() {
-        return inner;
-    }
     Box::new(UnsearchedReporter {
         inner,
-        requirements,
+        requirements: target.system.requirements(),
     })
 }
 

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use crate::connector::{ConnectorLimits, Subject, SubjectResults, missing_result_error};
-use crate::identifiers::{check_sql_requirements, optional_values};
+use crate::identifiers::{check_requirements, optional_values};
 use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_requests::combinations::check_combination_limit;
 use domicile_requests::evidence::Evidence;
@@ -88,7 +88,7 @@ pub fn validate_subjects<'a, T>(
         let identifiers = subject.identifiers;
         let mut names = rule_identifiers.iter().flatten();
         let error = names.find_map(|name| optional_values(identifiers, name).err());
-        let error = error.or_else(|| check_sql_requirements(identifiers, requirements).err());
+        let error = error.or_else(|| check_requirements(identifiers, requirements).err());
         let error = error.or_else(|| {
             rule_identifiers
                 .iter()

@@ -43,17 +43,9 @@ pub fn optional_values<'a>(
 ///
 /// A table can have alternative rules, such as one that searches by customer ID and one by email
 /// address. The identifiers of one alternative are then enough.
+///
+/// An identifier that identity resolution has waived is not missing. Its rules match nothing.
 pub fn check_requirements(
-    identifiers: &Identifiers,
-    requirements: &IdentifierRequirements,
-) -> Result<(), TargetError> {
-    let missing = requirements.missing(|name| identifiers.has(name));
-    missing.map_or(Ok(()), |missing| Err(missing_error(&missing.description)))
-}
-
-/// Like [`check_requirements`], but accepts an identifier that identity resolution has waived. A SQL
-/// rule without a value matches no row.
-pub fn check_sql_requirements(
     identifiers: &Identifiers,
     requirements: &IdentifierRequirements,
 ) -> Result<(), TargetError> {

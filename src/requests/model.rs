@@ -95,6 +95,14 @@ impl Identifiers {
         self.0.contains_key(name) && !self.has(name)
     }
 
+    /// Returns the waived identifiers, which [`Self::iter`] omits.
+    #[must_use]
+    pub fn only_waived(&self) -> Self {
+        let mut waived = self.clone();
+        waived.0.retain(|name, _| self.is_waived(name));
+        waived
+    }
+
     /// Adds all values of `other`.
     pub fn merge(&mut self, other: &Self) {
         for (name, value) in other.iter() {

@@ -28,7 +28,7 @@ pub struct IdentifierRequirements {
 /// Rules that are alternatives to each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct RuleGroup {
-    /// The table, collection or index. Empty for targets that have none.
+    /// The table, collection, index, topic or template. Empty for targets that have none.
     collection: String,
     /// The identifiers of each rule.
     alternatives: BTreeSet<BTreeSet<String>>,
@@ -153,14 +153,8 @@ impl IdentifierRequirements {
         self.missing(|other| other != name).is_some()
     }
 
-    /// Returns whether any rule has an alternative that uses different identifiers.
-    #[must_use]
-    pub fn has_alternatives(&self) -> bool {
-        self.groups.iter().any(|group| group.alternatives.len() > 1)
-    }
-
-    /// Returns the identifiers that the rules use and the request lacks, by table, collection or
-    /// index. The target is not searched by these identifiers.
+    /// Returns the identifiers that the rules use and the request lacks, by table, collection,
+    /// index, topic or template. The target is not searched by these identifiers.
     #[must_use]
     pub fn unsearched(&self, has: impl Fn(&str) -> bool) -> BTreeMap<&str, BTreeSet<&str>> {
         let mut unsearched: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
@@ -230,13 +224,31 @@ impl<Store> System<Store> {
                     (key, &rule.index, &rule.fields)
                 }))
             }
-            // Two templates name different keys, so neither replaces the other.
-            Self::Redis { .. }
-            | Self::Nats { .. }
-            | Self::Kafka(_)
-            | Self::S3(_)
-            | Self::Webhook(_)
-            | Self::Manual(_) => IdentifierRequirements::all_of(self.required()),
+            Self::Redis { keys, .. } => self.template_requirements(keys.iter()),
+            Self::Nats { subjects, .. } => self.template_requirements(subjects.iter()),
+            Self::Kafka(cluster) => {
+                let keyed = cluster.topics.iter().filter(|topic| topic.key.is_some());
+                self.template_requirements(keyed.map(|topic| &topic.name))
+            }
+            Self::S3(store) => {
+                self.template_requirements(store.prefixes.iter().chain(&store.objects))
+            }
+            Self::Webhook(_) | Self::Manual(_) => IdentifierRequirements::all_of(self.required()),
+        }
+    }
+
+    /// Returns a group for each template, because two templates name different keys, so neither
+    /// replaces the other. `labels` names them in the order of [`Self::needs`].
+    fn template_requirements<'l>(
+        &self,
+        labels: impl Iterator<Item = &'l String>,
+    ) -> IdentifierRequirements {
+        let groups = labels.zip(self.needs()).map(|(label, names)| RuleGroup {
+            collection: label.clone(),
+            alternatives: [BTreeSet::from_iter(names)].into(),
+        });
+        IdentifierRequirements {
+            groups: groups.collect(),
         }
     }
 }

@@ -79,10 +79,11 @@ impl KafkaConnector {
     ) -> Result<Evidence, TargetError> {
         let (mut tombstones, mut end_offsets) = (Counts::new(), BTreeMap::new());
         let (mut found, mut all_scanned) = (false, true);
-        for ((topic, result), keys) in topics.iter().zip(result).zip(subject_keys) {
+        let rules = self.rules.iter().zip(topics);
+        for (((rule, topic), result), keys) in rules.zip(result).zip(subject_keys) {
             let Some(result) = result else {
-                // The topic was not searched.
-                all_scanned = false;
+                // The topic was not searched. A rule with a waived identifier matches nothing.
+                all_scanned &= !rule.is_retention_only();
                 continue;
             };
             let mut count = 0;

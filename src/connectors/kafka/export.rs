@@ -42,6 +42,9 @@ impl KafkaConnector {
                 skipped_topics.push(topic.name.as_str());
                 continue;
             }
+            if keys.is_empty() {
+                continue;
+            }
             let keys = keys.into_iter().collect();
             let count = export_topic(&mut client, topic, &keys, writer).await?;
             found |= count > 0;

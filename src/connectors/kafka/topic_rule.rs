@@ -70,7 +70,7 @@ impl TopicRule {
 /// Returns the identifiers as they appear inside a JSON string, with non-ASCII characters both
 /// literal and `\u`-escaped.
 fn json_escape_identifiers(identifiers: &Identifiers) -> Identifiers {
-    let mut escaped = Identifiers::default();
+    let mut escaped = identifiers.only_waived();
     for (name, value) in identifiers.iter() {
         for variant in spellings(value) {
             let quoted = serde_json::Value::from(variant).to_string();
@@ -105,6 +105,19 @@ mod tests {
         });
         let keys = rule.unwrap().keys_for(&values.iter().copied().collect());
         keys.map(|k| k.into_iter().collect()).map_err(|f| f.reason)
+    }
+
+    #[test]
+    fn waived_identifier_yields_no_key() {
+        let identifiers: Identifiers = serde_json::from_str(r#"{"id": "5", "email": []}"#).unwrap();
+        for key in ["{email}", "{id}:{email}", "{{\"a\":\"{email}\"}}"] {
+            let rule = TopicRule::new(&Topic {
+                name: "a".into(),
+                erased_by: TopicErasure::Tombstone,
+                key: Some(key.into()),
+            });
+            assert_eq!(rule.unwrap().keys_for(&identifiers), Ok(BTreeSet::new()));
+        }
     }
 
     #[test]

@@ -43,10 +43,22 @@ pub enum RequestedChange<'a> {
     Values(&'a BTreeMap<String, String>),
 }
 
+fn waived_error(name: &str) -> TargetError {
+    let message = format!(
+        "the account lookup found no {name} that belongs only to the data subject, and the service may need all of webhook.identifiers \
+         together. If it can search by each alone, list it as one target for each identifier, and submit the request again"
+    );
+    TargetError::new(FailureReason::Identifier, message)
+}
+
 impl<'a> SubjectIdentifiers<'a> {
-    /// Selects the identifiers in `names`. Fails if one is missing.
+    /// Selects the identifiers in `names`. Fails if one is missing or waived: the service may
+    /// combine them, so that the others alone could select more people.
     pub fn new(names: &'a [String], identifiers: &'a Identifiers) -> Result<Self, TargetError> {
         let selected = names.iter().map(|name| {
+            if identifiers.is_waived(name) {
+                return Err(waived_error(name));
+            }
             required_value(identifiers, name)?;
             Ok((name.as_str(), identifiers.values(name)))
         });

@@ -1,15 +1,17 @@
 //! Tests what the targets that address data by name have in common: Redis, NATS, object stores and Kafka.
 
-use domicile::connectors::{Connector, FailureReason};
+use domicile::connectors::{Connector, FailureReason, Presence};
 use domicile::erasure::guards::ErasureGuards;
 use domicile::requests::model::Identifiers;
+use serde_json::json;
 
 use super::kafka::KafkaFixture;
 use super::nats::{self, NatsFixture};
 use super::redis::RedisFixture;
 use super::s3::S3Fixture;
 use super::suite::{
-    TargetFixture, as_subjects, erase_ok, export_accepting, export_ok, identifiers, test_subject,
+    TargetFixture, as_subjects, erase_ok, export_accepting, export_ok, identifiers, probe,
+    test_subject,
 };
 
 /// As the request and the account have the address, and in lowercase.
@@ -86,6 +88,56 @@ async fn s3_spares_longer_identifier() {
         '/',
     ))
     .await;
+}
+
+/// Checks that waiving the identifier `name` skips only `pattern`, and that the evidence says so.
+async fn skips_waived_pattern<F: TargetFixture>(name: &str, pattern: &str) {
+    let fixture = F::new().await;
+    let connector = fixture.connector();
+    let subject = test_subject(1);
+    fixture.seed(&subject).await;
+    let housemate = subject_with(2, name, &[subject.values(name)[0].as_str()]);
+    let shared = fixture.count_remaining(&housemate).await;
+    assert!(shared > 0);
+    let mut waived = json!(subject);
+    waived[name] = json!([]);
+    let request: [Identifiers; 1] = [serde_json::from_value(waived).unwrap()];
+    let skipped = json!({pattern: [name]});
+
+    let (evidence, items) = export_ok(&*connector, &request[0]).await;
+    assert!(!items.is_empty());
+    assert_eq!(evidence["notSearchedBy"], skipped);
+    let presences = probe(&*connector, &request, &[]).await.unwrap();
+    assert_eq!(presences, [Ok(Presence::Present)]);
+
+    let erased = erase_ok(&*connector, &request).await;
+    assert_eq!(fixture.count_remaining(&subject).await, shared);
+    assert_eq!(fixture.count_remaining(&housemate).await, shared);
+    let presences = probe(&*connector, &request, &erased).await.unwrap();
+    let [Ok(Presence::Absent { evidence, .. })] = &presences[..] else {
+        panic!("{presences:?}");
+    };
+    assert_eq!(evidence["notSearchedBy"], skipped);
+
+    // An identifier that is merely missing can still be obtained.
+    let incomplete = subject.only(|other| other != name);
+    let export = export_accepting(&*connector, &incomplete, &[]).await;
+    assert_eq!(export.unwrap_err().reason, FailureReason::Identifier);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redis_skips_waived_pattern() {
+    skips_waived_pattern::<RedisFixture>("email", "mail:{email}").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nats_skips_waived_pattern() {
+    skips_waived_pattern::<NatsFixture>("account", "seen.*.by-{account}").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn s3_skips_waived_pattern() {
+    Box::pin(skips_waived_pattern::<S3Fixture>("email", "mail/{email}")).await;
 }
 
 /// Exports and erases a subject. Returns the number of exported items.
