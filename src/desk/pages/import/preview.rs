@@ -111,10 +111,14 @@ impl SheetPreview {
         labels: &ui_text::IdentifierLabels,
     ) -> Self {
         let summary = sheet.summary();
-        let is_relevant =
-            |column: &&Column| column.name.is_some() || column.role != ColumnRole::Unused;
-        let columns = sheet.columns.iter().filter(is_relevant);
-        let column_count = columns.clone().count();
+        // Only its drop-down list carries the user's choice for a column to the next page.
+        let is_chosen = |column: &Column| choices.column_mapping(column.index).is_some();
+        let relevant = sheet.columns.iter().filter(|column| {
+            column.name.is_some() || column.role != ColumnRole::Unused || is_chosen(column)
+        });
+        let (displayed, hidden): (Vec<_>, Vec<_>) = relevant
+            .enumerate()
+            .partition(|(n, column)| *n < MAX_DISPLAYED_COLUMNS || is_chosen(column));
         let kinds = summary.requests_by_type.iter();
         let kinds = kinds.map(|(kind, n)| format!("{}: {n}", kind_label(kind)));
         let kinds: Vec<String> = kinds.collect();
@@ -126,11 +130,11 @@ impl SheetPreview {
             format: sheet.format_details.join(", "),
             row_count: sheet.row_count(),
             header_row: sheet.header,
-            columns: columns
-                .take(MAX_DISPLAYED_COLUMNS)
-                .map(|column| column_mapping(column, choices, identifiers, labels))
+            columns: displayed
+                .into_iter()
+                .map(|(_, column)| column_mapping(column, choices, identifiers, labels))
                 .collect(),
-            hidden_column_count: column_count.saturating_sub(MAX_DISPLAYED_COLUMNS),
+            hidden_column_count: hidden.len(),
             known_kinds: known_values
                 .iter()
                 .enumerate()
