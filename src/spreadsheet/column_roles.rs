@@ -224,6 +224,12 @@ fn missing_identifier(rows: &[&Row], columns: &[Column], workflow: &WorkflowCont
     Ambiguity { message, choices }
 }
 
+/// Returns whether the settings assign a role to `column` or ignore it.
+pub(crate) fn is_mapped(column: &Column, columns: &[Column], settings: &ImportSettings) -> bool {
+    let mut mappings = settings.columns.iter();
+    mappings.any(|(selector, _)| resolve_column(columns, selector) == Ok(column.index))
+}
+
 /// Returns the index of the column that `selector` refers to, by name or else by letters.
 fn resolve_column(columns: &[Column], selector: &str) -> Result<usize, SpreadsheetError> {
     let has_name = |c: &&Column| {

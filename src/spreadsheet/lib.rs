@@ -13,6 +13,7 @@
 //! - [`csv_export`]: writes other CSV exports
 //! - `workbook`, `formatting`, `delimited`: read a workbook or text file into a `loaded_sheet`
 //! - `ambiguities`: checks the data rows for ambiguities
+//! - `flag_columns`: finds unused columns that may exempt rows from a deletion
 //! - `opt_out_phrases`: reads the words of an opt-out
 //! - `suggestions`: suggests columns by their content if no name is recognized
 //! - `result_columns`: names the columns that hold the outcome of each row
@@ -43,6 +44,7 @@ pub mod summary;
 
 mod ambiguities;
 mod delimited;
+mod flag_columns;
 mod formatting;
 mod loaded_sheet;
 mod opt_out_phrases;

@@ -15,6 +15,7 @@ use jiff::tz::TimeZone;
 use crate::column_names::{IdentifierFormat, normalize};
 use crate::columns::{Column, ColumnRole};
 use crate::dates::{self, ParsedDate, ReceiptTime};
+use crate::flag_columns::check_flag_columns;
 use crate::grid::{Grid, Row};
 use crate::identifiers::{parse_identifier_values, strip_apostrophe};
 use crate::purposes::parse_purposes;
@@ -176,6 +177,18 @@ impl<'t> RowParser<'t> {
             self.settings,
             ambiguities,
         );
+        if self.settings.kind == Some(PrivacyRequestKind::Deletion) {
+            let untyped_rows = candidate_rows.into_iter().filter(|row| {
+                !excluded.contains_key(&row.number) && self.request_type_text(row).is_none()
+            });
+            let rows: Vec<&Row> = untyped_rows.collect();
+            ambiguities.extend(check_flag_columns(
+                &rows,
+                width,
+                self.columns,
+                self.settings,
+            ));
+        }
         let (mut dispositions, mut first_by_digest) = (Vec::new(), HashMap::new());
         let mut questions = BTreeMap::new();
         for row in data_rows {

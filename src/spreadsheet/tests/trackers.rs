@@ -370,6 +370,97 @@ fn deletion_for_all_rows_does_not_override_the_request_type_column() {
 }
 
 #[test]
+fn flag_columns_need_a_decision_before_all_rows_are_deleted() {
+    let text = "Customer No.,E-Mail,Delete?,Copy?\n31,u31@mail.example,no,yes\n32,u32@mail.example,yes,no\n";
+    let read = |text: &str, answers: &[(&str, &str)]| {
+        try_parse(
+            text,
+            "customerId",
+            &[&[DELETION, RECEIVED], answers].concat(),
+        )
+        .unwrap()
+    };
+    let (one_row, _) = text.split_once("32,").unwrap();
+    for text in [one_row, text] {
+        assert_eq!(
+            offered_choices(&read(text, &[])),
+            ["column C=status, column C=", "column D=status, column D="]
+        );
+    }
+    let mut answers = vec![("column", "C=status"), ("column", "Copy?=")];
+    assert_eq!(undecided_groups(&read(text, &answers)), ["C:no", "C:yes"]);
+    answers.extend([("rows", "C:no=skip"), ("rows", "C:yes=submit")]);
+    assert_eq!(submitted_rows(&read(text, &answers)), [3]);
+    assert_eq!(
+        submitted_rows(&parse(text, &[RECEIVED, ("kind", "access")])),
+        [2, 3]
+    );
+}
+
+/// Parses a list of deletions with a second column. `values` are separated by `|`.
+fn parse_with_column(name: &str, values: &str) -> ParsedSpreadsheet {
+    let rows = values.split('|').enumerate();
+    let rows: Vec<String> = rows
+        .map(|(n, value)| format!("u{n}@b.example,{value}"))
+        .collect();
+    parse(
+        &format!("Email,{name}\n{}\n", rows.join("\n")),
+        &[DELETION, RECEIVED],
+    )
+}
+
+#[test]
+fn flag_column_is_recognized_by_its_shape() {
+    for (name, values) in [
+        ("Extra", "No"),
+        ("Extra", "TRUE|FALSE"),
+        ("Extra", "1|0"),
+        ("Extra", "1.0|"),
+        ("Extra", "ja|nein (Rechnung 2026)|später"),
+        ("Extra", "✓|"),
+        ("", "|x"),
+        ("Extra", "keep|purge|purge"),
+        ("Extra", "|still a customer|"),
+        ("Extra", "Delete|Keep"),
+        ("Extra", "Access"),
+        ("Törlés?", "nem"),
+        ("Löschen", "später"),
+    ] {
+        assert_eq!(
+            offered_choices(&parse_with_column(name, values)),
+            ["column B=status, column B="],
+            "{name}: {values}"
+        );
+    }
+    assert_eq!(
+        offered_choices(&parse_with_column("Delete?", "|")),
+        ["column B="]
+    );
+}
+
+#[test]
+fn unrelated_column_needs_no_decision() {
+    for (name, values) in [
+        ("Name", "Ada"),
+        ("Name", "Ada|J. Smith||王"),
+        ("What is your name?", "Ada|Bob|Cy|Dee"),
+        ("Joined", "2020-01-05|2020-01-05|"),
+        ("No.", "1|2"),
+        ("Orders", "|7|"),
+        ("Zip", "60601|60601|10115"),
+        ("Shop", "Berlin|Berlin|Berlin"),
+        ("Notes", "||"),
+        ("Extra", "Delete|Erasure"),
+    ] {
+        assert_eq!(
+            parse_with_column(name, values).ambiguities,
+            [],
+            "{name}: {values}"
+        );
+    }
+}
+
+#[test]
 fn message_is_submitted_and_survives_deduplication() {
     let row = "cm1@example.com,correction,2026-12-14";
     let message = |table: &ParsedSpreadsheet| {

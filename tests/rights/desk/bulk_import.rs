@@ -176,6 +176,31 @@ async fn submits_nothing_until_an_unknown_label_is_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletes_no_row_until_flag_columns_are_answered() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let today = Timestamp::now().strftime("%F");
+        // The last column has no heading.
+        let csv = format!("Email,Received,Delete?,\nkept@mail.example,{today},no,x\nerased@mail.example,{today},yes,x\n");
+        let mut page = upload(&fixture, &csv).await;
+        for answers in [
+            &[("say.kind", "deletion")][..],
+            &[("say.column.0", "C=status"), ("say.column.1", "D=")],
+            &[("say.rows.0", "C:no=skip"), ("say.rows.1", "C:yes=submit")],
+        ] {
+            submit_multipart_form(&fixture, &page, IMPORT_PATH, &[("do", "file")]).await;
+            assert!(fixture.ledger.counts().await.empty);
+            page = submit_multipart_form(&fixture, &page, IMPORT_PATH, &[answers, &[("do", "look")]].concat()).await;
+        }
+        assert!(page.text.contains("erased@") && !page.text.contains("kept@"), "{}", page.text);
+        let results = submit_multipart_form(&fixture, &page, IMPORT_PATH, &[("do", "file")]).await;
+        assert!(results.text.contains(">1 submitted<") && results.text.contains("left out by status"), "{}", results.text);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn imports_tracker_by_status_with_previewed_values() {
     with_timeout(async {
         let mut fixture = DeskFixture::new().await;
