@@ -60,8 +60,8 @@ CREATE OR REPLACE FUNCTION ledger.block_erasures(target_name text, digest text) 
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE explanation text;
 BEGIN
-    SELECT 'erasures are on hold until the rules cover ' || o.name || ' or the omission is accepted, because an erasure would remove '
-           || 'the only link to omitted rows, or other people''s data; see the workflow''s RulesComplete condition'
+    SELECT 'erasures are on hold until the omission "' || o.name || '" is resolved; see the workflow''s RulesComplete condition '
+           || 'for the cause and the remedy'
     INTO explanation FROM ledger.omission o
     WHERE o.target = target_name AND o.accepted IS NULL AND EXISTS (
         SELECT FROM ledger.finding f CROSS JOIN LATERAL jsonb_array_elements(f.findings) AS j (item)

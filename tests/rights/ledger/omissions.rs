@@ -272,9 +272,10 @@ async fn erasure_that_would_orphan_rows_waits_for_rules_or_acceptance() {
             .target_failure
             .unwrap();
         assert_eq!(target_failure.reason, "rules-leave-out");
-        assert!(
-            target_failure.detail.contains("address"),
-            "{target_failure:?}"
+        assert_eq!(
+            target_failure.detail,
+            "erasures are on hold until the omission \"address\" is resolved; see the workflow's RulesComplete condition for the \
+             cause and the remedy"
         );
 
         let acceptance = [accepted_omission("b", "address")];
