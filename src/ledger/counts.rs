@@ -171,6 +171,9 @@ pub struct LedgerCounts {
     /// subjects.
     #[serde(default)]
     pub empty: bool,
+    /// Whether the ledger has no opt-out and no record of an erased data subject.
+    #[serde(default)]
+    pub suppresses_nobody: bool,
     /// When the latest hold was placed, even if it has been released.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_hold_at: Option<Timestamp>,

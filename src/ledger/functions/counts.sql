@@ -62,6 +62,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET m
         'at', now(),
         'last_hold_at', (SELECT max(h.placed_at) FROM ledger.legal_hold h),
         'last_active_hold_at', (SELECT max(h.placed_at) FROM ledger.legal_hold h WHERE h.released_at IS NULL),
+        'suppresses_nobody', NOT EXISTS (SELECT FROM ledger.suppression) AND NOT EXISTS (SELECT FROM ledger.erased),
         -- True if no stored data depends on the workflow's keys.
         'empty', NOT EXISTS (SELECT FROM ledger.request) AND NOT EXISTS (SELECT FROM ledger.closed)
             AND NOT EXISTS (SELECT FROM ledger.erased) AND NOT EXISTS (SELECT FROM ledger.suppression) AND NOT ledger.has_legal_holds(),

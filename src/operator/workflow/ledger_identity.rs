@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::ledger_summary::LedgerState;
 use super::observe::ObservedState;
 use super::overlap;
+use super::plan::are_frontends_stopped;
 use super::step::Step;
 use crate::common::effective_policy::Problem;
 use domicile_api::conditions::reasons;
@@ -49,9 +50,27 @@ pub struct LedgerRecord {
     /// When the deletion completed. The workflow accepts opt-outs until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stopped_at: Option<Timestamp>,
+    /// Whether the workflow has always been suspended for adding an overlap, so it never had a legal hold.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_duplicate: bool,
+    /// Whether the deleted workflow is known to have left no request, opt-out or erasure behind.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    left_nothing: bool,
     /// The [`predecessors`] without whose holds and opt-outs this one may run.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     accepted_overlaps: BTreeSet<String>,
+}
+
+/// A workflow that used to erase the same data.
+struct Predecessor {
+    /// Its name and, if it was deleted, the time.
+    id: String,
+    /// When it stopped, if it was a duplicate. Only its opt-outs can then be missing.
+    duplicate_until: Option<Timestamp>,
+}
+
+fn join_ids(predecessors: &[Predecessor], separator: &str) -> String {
+    Vec::from_iter(predecessors.iter().map(|other| other.id.as_str())).join(separator)
 }
 
 /// Returns when the workflow started to use its current ledger.
@@ -98,12 +117,14 @@ fn erased_names(observed: &ObservedState) -> Vec<String> {
 }
 
 /// Returns the workflows that used to erase the same data, unless `record` accepts them: those that were
-/// deleted, and those that gave up the data while they had legal holds.
-fn predecessors(observed: &ObservedState, record: &LedgerRecord) -> Vec<String> {
+/// deleted, and those that gave up the data while they had legal holds. A duplicate that left nothing
+/// behind does not count.
+fn predecessors(observed: &ObservedState, record: &LedgerRecord) -> Vec<Predecessor> {
     let own = erased_names(observed);
     let namespace = observed.workflow.namespace().unwrap_or_default();
     let others = observed.other_ledgers.iter();
     others
+        .filter(|(_, other)| !(other.is_duplicate && other.left_nothing))
         .filter_map(|(name, other)| {
             let has_relinquished = other.relinquished.iter().any(|data| own.contains(data));
             let is_related = has_relinquished || other.erases.iter().any(|data| own.contains(data));
@@ -111,13 +132,28 @@ fn predecessors(observed: &ObservedState, record: &LedgerRecord) -> Vec<String> 
             let is_running = observed
                 .neighbors
                 .contains_key(&(namespace.clone(), name.clone()));
-            match other.deleted_at {
+            let id = match other.deleted_at {
                 Some(at) if !is_running => is_related.then(|| format!("{name}@{at}")),
                 _ => has_relinquished.then(|| name.clone()),
-            }
+            }?;
+            Some(Predecessor {
+                id,
+                duplicate_until: other.stopped_at.filter(|_| other.is_duplicate),
+            })
         })
-        .filter(|overlap| !record.accepted_overlaps.contains(overlap))
+        .filter(|other| !record.accepted_overlaps.contains(&other.id))
         .collect()
+}
+
+/// Returns whether the workflow has no legal hold and refuses new ones, both now and with its next
+/// configuration. The gateways of another Kubernetes cluster might accept them.
+fn is_duplicate(observed: &ObservedState) -> bool {
+    let added = Some(Overlap::Added);
+    let (running, summary) = (observed.running_config(), observed.ledger.summary());
+    overlap::sharing(observed).overlap == added
+        && running.is_none_or(|running| running.sharing.overlap == added)
+        && summary.is_none_or(|summary| summary.last_hold_at.is_none())
+        && observed.shared_view().is_none()
 }
 
 fn record_erased_data(observed: &ObservedState, record: &mut LedgerRecord) {
@@ -148,6 +184,7 @@ fn current(observed: &ObservedState) -> Option<LedgerRecord> {
         earlier => LedgerRecord {
             system_identifier,
             replaced_at: earlier.map(|_| used_since(observed)),
+            is_duplicate: earlier.is_none(),
             accepted_overlaps: earlier
                 .map(|e| e.accepted_overlaps.clone())
                 .unwrap_or_default(),
@@ -155,6 +192,7 @@ fn current(observed: &ObservedState) -> Option<LedgerRecord> {
         },
     };
     record.store = store.name_any();
+    record.is_duplicate = record.is_duplicate && is_duplicate(observed);
     if record.interim.is_some() {
         record.replaced_at = Some(used_since(observed));
         record.interim.take_if(|(_, id)| is_accepted(observed, id));
@@ -167,8 +205,11 @@ fn current(observed: &ObservedState) -> Option<LedgerRecord> {
         .as_ref()
         .map(|at| at.0);
     let overlaps = predecessors(observed, &record);
-    if is_accepted(observed, &overlaps.join(",")) {
-        record.accepted_overlaps.extend(overlaps);
+    let duplicate_until = overlaps.iter().filter_map(|other| other.duplicate_until);
+    record.replaced_at = record.replaced_at.max(duplicate_until.max());
+    if is_accepted(observed, &join_ids(&overlaps, ",")) {
+        let ids = overlaps.into_iter().map(|other| other.id);
+        record.accepted_overlaps.extend(ids);
     }
     for (name, other) in &observed.other_ledgers {
         if other
@@ -213,7 +254,7 @@ fn lost(observed: &ObservedState) -> Option<&LedgerRecord> {
 /// Returns what gateways and workers must know.
 #[must_use]
 pub fn replacement(observed: &ObservedState) -> Option<LedgerReplacement> {
-    let accepted = problem(observed).is_none();
+    let accepted = suspension(observed).is_none();
     let at = current(observed)?.replaced_at.max(lost_hold(observed));
     Some(LedgerReplacement {
         at: at.or_else(|| (!accepted).then(|| used_since(observed)))?,
@@ -223,6 +264,26 @@ pub fn replacement(observed: &ObservedState) -> Option<LedgerReplacement> {
 
 #[must_use]
 pub fn problem(observed: &ObservedState) -> Option<Problem> {
+    let message = suspension(observed).or_else(|| missing_opt_outs(observed))?;
+    Some(Problem::new(reasons::LEDGER_REPLACED, message))
+}
+
+/// Describes the deleted duplicates, which are the only predecessors if there is no [`suspension`].
+fn missing_opt_outs(observed: &ObservedState) -> Option<String> {
+    let duplicates = predecessors(observed, &current(observed)?);
+    (!duplicates.is_empty()).then(|| {
+        format!(
+            "lookups are incomplete, because a duplicate of this workflow may have accepted opt-outs that the ledger lacks: {}. It had \
+             no legal holds, so erasures continue. Submit its opt-outs and open requests again, and then set the annotation {}={}",
+            join_ids(&duplicates, " and ").replace('@', ", deleted at "),
+            labels::ACCEPT_LOST_LEDGER,
+            join_ids(&duplicates, ",")
+        )
+    })
+}
+
+/// Describes why the ledger may lack legal holds.
+fn suspension(observed: &ObservedState) -> Option<String> {
     const DATA: &str = "the requests, legal holds and opt-outs";
     let record = current(observed)?;
     let overlaps = predecessors(observed, &record);
@@ -239,13 +300,13 @@ pub fn problem(observed: &ObservedState) -> Option<Problem> {
         )
     } else if let Some((store, id)) = record.interim {
         (in_store(&store, ""), id)
-    } else if !overlaps.is_empty() {
-        let names = overlaps.join(" and ").replace('@', ", deleted at ");
+    } else if overlaps.iter().any(|other| other.duplicate_until.is_none()) {
+        let names = join_ids(&overlaps, " and ").replace('@', ", deleted at ");
         let remedy =
             "If you renamed the workflow, return to the earlier name. To continue under this name";
         (
             format!("{DATA} of an earlier workflow for the same data: {names}. {remedy}"),
-            overlaps.join(","),
+            join_ids(&overlaps, ","),
         )
     } else {
         let at = lost_hold(observed)?;
@@ -254,12 +315,11 @@ pub fn problem(observed: &ObservedState) -> Option<Problem> {
         );
         (missing, at.to_string())
     };
-    let message = format!(
+    Some(format!(
         "erasures are suspended, because the ledger lacks {missing}, place the holds and submit the requests again, and then set the \
          annotation {}={confirmation}",
         labels::ACCEPT_LOST_LEDGER
-    );
-    Some(Problem::new(reasons::LEDGER_REPLACED, message))
+    ))
 }
 
 /// Returns the step that records a ledger that has data, or that replaces a recorded one. The last call
@@ -274,11 +334,16 @@ pub fn plan_record(observed: &ObservedState, stopped_at: Option<Timestamp>) -> O
                 .then_some((record.store, record.system_identifier))
                 .or_else(|| earlier.interim.clone()),
             deleted_at: record.deleted_at,
+            is_duplicate: false,
             ..earlier.clone()
         },
         None => record,
     };
     record.stopped_at = stopped_at.and(record.stopped_at.or(stopped_at));
+    // While a frontend runs, the ledger can receive an opt-out after the last read.
+    record.left_nothing = stopped_at.is_some()
+        && are_frontends_stopped(observed)
+        && matches!(&observed.ledger, LedgerState::Known(summary) if summary.open == 0 && summary.suppresses_nobody);
     ((has_data || recorded.is_some()) && recorded != Some(&record))
         .then_some(Step::RecordLedger(record))
 }

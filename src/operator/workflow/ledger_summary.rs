@@ -34,6 +34,8 @@ pub struct LedgerSummary {
     pub epochs: BTreeSet<Date>,
     /// Whether the ledger has no requests, open or closed, and no record of erased data subjects.
     pub empty: bool,
+    /// Whether the ledger has no opt-out and no record of an erased data subject.
+    pub suppresses_nobody: bool,
     /// When the latest legal hold was placed, even if it has been released.
     pub last_hold_at: Option<Timestamp>,
     /// When the latest active hold was placed.
@@ -111,6 +113,7 @@ impl From<&LedgerCounts> for LedgerSummary {
             nearest_deadline: nearest.and_then(|t| Timestamp::from_second(t.as_second()).ok()),
             epochs: counts.epochs.iter().copied().collect(),
             empty: counts.empty,
+            suppresses_nobody: counts.suppresses_nobody,
             last_hold_at: counts.last_hold_at,
             last_active_hold_at: counts.last_active_hold_at,
             read_at: counts.at,

@@ -43,6 +43,7 @@ use crate::common::settings::Settings;
 use access::{ensure_bindings, ensure_store_access};
 use certificates::ensure_certificates;
 use children::{ChildOptions, ensure_children};
+pub(super) use deletion::are_frontends_stopped;
 use deletion::{can_finalize, finalization_steps, is_blocked, is_draining};
 use domicile_api::conditions::reasons;
 use domicile_api::labels;

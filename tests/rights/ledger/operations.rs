@@ -420,3 +420,24 @@ async fn opt_out_with_an_account_cannot_close_as_no_match() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_opt_outs_and_erasures_count_as_suppressions() {
+    with_timeout(async {
+        let targets = [target("a", &[REGION])];
+        for submission in [opt_out(OptOutPurpose::Sale), unique_deletion(false)] {
+            let fixture = LedgerFixture::with_targets(&targets).await;
+            let withdrawn = fixture.submit(&unique_deletion(false), &targets).await;
+            act(&fixture, withdrawn, RequestAction::Withdraw).await;
+            let counts = fixture.counts().await;
+            assert!(counts.suppresses_nobody && !counts.empty);
+
+            fixture.submit(&submission, &targets).await;
+            if submission.kind == PrivacyRequestKind::Deletion {
+                assert_eq!(fixture.finish_steps("a", Some(true)).await, 1);
+            }
+            assert!(!fixture.counts().await.suppresses_nobody);
+        }
+    })
+    .await;
+}

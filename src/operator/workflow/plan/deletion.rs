@@ -39,7 +39,7 @@ pub(super) fn is_draining(observed: &ObservedState) -> bool {
 }
 
 /// Returns whether no frontend runs or is about to start.
-fn are_frontends_stopped(observed: &ObservedState) -> bool {
+pub fn are_frontends_stopped(observed: &ObservedState) -> bool {
     let workflow = observed.workflow.name_any();
     let mut deployments = [names::gateway(&workflow), names::desk(&workflow)]
         .into_iter()

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use kube::ResourceExt;
 
 use super::fake_cluster::FakeCluster;
-use super::{cluster_with_requests, workflow_config};
+use super::overlap::reconcile;
+use super::{cluster_with_requests, sample_cluster, workflow_config};
 use domicile_api::conditions::{READY, reasons};
 use domicile_api::labels;
 
@@ -192,4 +193,94 @@ fn workflow_suspends_erasures_once_another_gives_up_held_data_or_is_deleted() {
     });
     initialize_ledger_store(&mut unrelated, "1");
     assert!(!is_suspended(&mut unrelated, &mut old, ""));
+}
+
+/// Returns a workflow, and a later one for the same data that has a closed request.
+fn original_and_duplicate() -> [FakeCluster; 2] {
+    let (mut original, mut duplicate) = (cluster_with_requests(0), sample_cluster());
+    original.ledger.suppresses_nobody = true;
+    initialize_ledger_store(&mut original, "1");
+    reconcile([&mut original, &mut duplicate]);
+    duplicate.ledger = original.ledger.clone();
+    duplicate.tick();
+    initialize_ledger_store(&mut duplicate, "1");
+    [original, duplicate]
+}
+
+/// Deletes `deleted`, and returns whether `kept` then suspends erasures and has incomplete lookups.
+fn delete(deleted: &mut FakeCluster, kept: &mut FakeCluster) -> (bool, bool) {
+    deleted.tick();
+    deleted.delete_workflow();
+    deleted.settle();
+    assert!(deleted.observed.workflow.finalizers().is_empty());
+    let record = deleted.observed.keys.clone().unwrap().ledger.unwrap();
+    kept.observed.other_ledgers.insert("gone".into(), record);
+    kept.observed.neighbors.clear();
+    kept.settle();
+    let config = workflow_config(kept);
+    (
+        config.suspends_erasures(),
+        config.ledger_replacement.is_some(),
+    )
+}
+
+#[test]
+fn deleting_a_duplicate_without_opt_outs_changes_nothing() {
+    let [mut original, mut duplicate] = original_and_duplicate();
+    assert_eq!(delete(&mut duplicate, &mut original), (false, false));
+    assert_eq!(original.condition(READY).0, "True");
+}
+
+#[test]
+fn deleting_a_duplicate_that_may_have_opt_outs_affects_only_lookups() {
+    for is_abandoned in [false, true] {
+        let [mut original, mut duplicate] = original_and_duplicate();
+        // The gateways of an abandoned workflow outlive the last read of its ledger.
+        duplicate.ledger.suppresses_nobody = is_abandoned;
+        duplicate.update_workflow(|w| {
+            w.annotations_mut()
+                .insert(labels::ABANDON_REQUESTS.into(), is_abandoned.to_string());
+        });
+        let last_opt_out_at = duplicate.now;
+        assert_eq!(delete(&mut duplicate, &mut original), (false, true));
+        let replacement = workflow_config(&original).ledger_replacement;
+        assert!(replacement.unwrap().at >= last_opt_out_at);
+        let (_, reason, message) = original.condition(READY);
+        assert_eq!(reason, reasons::LEDGER_REPLACED);
+        assert!(
+            message.contains("a duplicate of this workflow may have accepted opt-outs"),
+            "{message}"
+        );
+
+        let deleted_at = duplicate
+            .observed
+            .workflow
+            .metadata
+            .deletion_timestamp
+            .clone();
+        original.update_workflow(|w| {
+            let id = format!("gone@{}", deleted_at.unwrap().0);
+            w.annotations_mut()
+                .insert(labels::ACCEPT_LOST_LEDGER.into(), id);
+        });
+        original.settle();
+        assert_eq!(original.condition(READY).0, "True");
+        assert_eq!(workflow_config(&original).ledger_replacement, replacement);
+    }
+}
+
+#[test]
+fn deleting_an_overlapping_workflow_that_could_have_holds_suspends_erasures() {
+    let [mut original, mut renamed] = original_and_duplicate();
+    assert_eq!(delete(&mut original, &mut renamed), (true, true));
+
+    let [mut original, mut duplicate] = original_and_duplicate();
+    duplicate.ledger.last_hold_at = Some(jiff::Timestamp::UNIX_EPOCH);
+    assert_eq!(delete(&mut duplicate, &mut original), (true, true));
+
+    let [mut original, mut duplicate] = original_and_duplicate();
+    duplicate.observed.neighbors.clear();
+    duplicate.settle();
+    assert!(!workflow_config(&duplicate).refuses_holds());
+    assert_eq!(delete(&mut duplicate, &mut original), (true, true));
 }

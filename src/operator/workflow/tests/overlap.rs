@@ -12,7 +12,9 @@ use domicile_api::conditions::{READY, reasons};
 use domicile_requests::workflow_file::Overlap;
 
 /// Reconciles the workflows in turn, as `w0`, `w1` and so on, and returns their overlaps.
-fn reconcile<const N: usize>(mut clusters: [&mut FakeCluster; N]) -> [Option<Overlap>; N] {
+pub(super) fn reconcile<const N: usize>(
+    mut clusters: [&mut FakeCluster; N],
+) -> [Option<Overlap>; N] {
     let registry = ClaimRegistry::default();
     let register = |number: usize, cluster: &mut FakeCluster| {
         let mut workflow = (*cluster.observed.workflow).clone();
