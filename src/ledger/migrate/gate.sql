@@ -6,6 +6,10 @@
 -- transaction ends, and waits while a migration holds that lock. It then reads the version again,
 -- with a snapshot from after the wait, and calls the function that belongs to that version. It runs
 -- with the caller's privileges.
+--
+-- A submission has fixed the shape of shared.submission before it waits in its WHERE clause, and would be rejected if
+-- the migration extends that type. Only its clause calls staff.use_hash_key, whose gate therefore raises an error that
+-- clients retry.
 DO $$
 DECLARE
     installed integer := (shared.version()).version;
@@ -38,8 +42,9 @@ BEGIN
             f.schema, f.name, f.parameters, f.result,
             format('BEGIN
                         PERFORM shared.version();
-                        IF (shared.version()).version = %1$s THEN %2$s %3$I.%5$I(%6$s); ELSE %2$s %4$I.%5$I(%6$s); END IF;
-                    END', installed, f.command, f.moved_to, f.schema, f.name, f.arguments));
+                        IF (shared.version()).version = %1$s THEN %2$s %3$I.%5$I(%6$s); ELSE %7$s %2$s %4$I.%5$I(%6$s); END IF;
+                    END', installed, f.command, f.moved_to, f.schema, f.name, f.arguments,
+                   CASE f.name WHEN 'use_hash_key' THEN 'RAISE serialization_failure;' END));
         FOR grantee IN SELECT a.grantee FROM aclexplode(f.grants) a WHERE a.grantee <> 0 LOOP
             EXECUTE format('GRANT USAGE ON SCHEMA %1$I TO %3$s; GRANT EXECUTE ON FUNCTION %2$s TO %3$s', f.moved_to, f.signature, grantee);
         END LOOP;

@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use domicile::api::names::rights::{Role, database, role};
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error, Statement};
 
@@ -102,7 +103,7 @@ impl ReleasedClient {
     /// Connects the clients of the previous release.
     pub async fn connect_all(fixture: &PostgresFixture) -> Vec<Self> {
         let gateway = vec![
-            submit_sql(PREVIOUS_SCHEMA, 1),
+            submit_sql(PREVIOUS_SCHEMA, 1) + " AND (SELECT staff.use_hash_key('key'))",
             "SELECT gateway.view(md5($1::text)::uuid)".to_owned(),
             "SELECT gateway.look_up_keys(ARRAY[sha256($1::text::bytea)], NULL, 'key', '{customerId,email}')".to_owned(),
         ];
@@ -151,9 +152,16 @@ impl ReleasedClient {
 
     /// Makes each of the client's calls once. A gateway submits the request `number`.
     pub async fn run_round(&self, number: i64) -> Result<(), Error> {
-        for statement in &self.statements {
+        for (position, statement) in self.statements.iter().enumerate() {
             let started = Instant::now();
-            self.session.execute(statement, &[&number]).await?;
+            let mut result = self.session.execute(statement, &[&number]).await;
+            // A gateway repeats a submission after a serialization failure.
+            let code = result.as_ref().err().and_then(Error::code);
+            let is_submission = self.role == Role::Gateway && position == 0;
+            if is_submission && code == Some(&SqlState::T_R_SERIALIZATION_FAILURE) {
+                result = self.session.execute(statement, &[&number]).await;
+            }
+            result?;
             self.longest_call
                 .set(self.longest_call.get().max(started.elapsed()));
         }

@@ -45,7 +45,7 @@ pub fn submit_sql(version: usize, count: i64) -> String {
 fn submit_records_sql(count: i64) -> String {
     format!(
         "SELECT number, result, request FROM gateway.submit_requests( \
-             ARRAY(SELECT jsonb_populate_record(NULL::shared.submission, to_jsonb(s)) FROM ( \
+             ARRAY(SELECT jsonb_populate_recordset(NULL::shared.submission, jsonb_agg(s)) FROM ( \
                  SELECT md5(n::text)::uuid id, CASE WHEN n % 10 = 0 THEN 'opt-out' ELSE 'deletion' END kind, \
                      ARRAY['eu-gdpr'] regimes, 'api' channel, false needs_approval, false review_if_no_match, now() received_at, \
                      now() + interval '30 days' answer_by, digest subject_hash, digest idempotency_hash, digest content_hash, \
