@@ -267,7 +267,15 @@ impl Manifest {
         }));
         let retain =
             json!([{"table": "invoice", "where": {"customer_id": id}, "basis": "Tax Code 147"}]);
-        let rules = json!({"storeRef": {"name": STORE}, "erase": erase, "optOut": opt_out, "retain": retain});
+        let mut rules = json!({"storeRef": {"name": STORE}, "erase": erase, "optOut": opt_out, "retain": retain});
+        // A rule with `only` leaves the other tenant's rows undeclared.
+        let filtered = erase.iter().filter(|rule| rule.get("only").is_some());
+        let declared: Vec<Value> = filtered
+            .map(|rule| json!({"table": rule["table"], "subjectData": "None"}))
+            .collect();
+        if !declared.is_empty() {
+            rules["dataMap"] = json!(declared);
+        }
         let mut targets =
             vec![json!({"name": self.target, "type": "PostgreSQL", "postgresql": rules})];
         let mut accepted = Vec::new();
