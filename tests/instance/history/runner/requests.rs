@@ -99,7 +99,8 @@ impl Runner {
         Ok(())
     }
 
-    /// Returns whether the data subject had an open deletion whose identifiers still have their names.
+    /// Returns whether the data subject had a deletion that has yet to erase, and whose identifiers still have
+    /// their names.
     pub(super) async fn repeat_deletion(&mut self, subject: Subject) -> Result<bool, Violation> {
         let is_open = |request: &&Request| {
             request.kind == Kind::Deletion
@@ -110,6 +111,11 @@ impl Runner {
         let Some(original) = self.oracle.requests.iter().rfind(is_open) else {
             return Ok(false);
         };
+        let mut steps = original.view["steps"].as_array().into_iter().flatten();
+        if steps.any(|step| step["operation"] != "resolve" && !step["outcome"].is_null()) {
+            // The data subject may have a new account by now, which needs a request of its own.
+            return Ok(false);
+        }
         let mut body = original.body.clone();
         let address = &mut body["identifiers"]["email"];
         *address = json!(address.as_str().unwrap().to_uppercase());
