@@ -286,7 +286,7 @@ async fn ensure_no_identifier_leaks(scope: &TestNamespace) -> Result<()> {
     let rows = query_ledger(
         scope,
         "consumers",
-        "SELECT string_agg(query_to_xml('SELECT * FROM ' || quote_ident(schemaname) || '.' || quote_ident(tablename), true, false, '')::text, ' ')
+        "SELECT string_agg(query_to_xml(format('SELECT t::text FROM %I.%I t', schemaname, tablename), true, false, '')::text, ' ')
            FROM pg_tables WHERE schemaname NOT IN ('pg_catalog', 'information_schema')",
     )
     .await?;
