@@ -138,7 +138,13 @@ impl Runner {
                     Kind::Correction => json!({"outcome": "done"}),
                     _ => json!({}),
                 };
-                self.post(&path("close"), &body).await;
+                let closed = self.call(&path("close"), Some(&body)).await;
+                if closed.status >= 300 {
+                    // A worker may have reopened the request since its view was read, for a rule that was added.
+                    let current = self.call(&format!("/v1/requests/{id}"), None).await;
+                    assert_ne!(current.body, *view, "close: {}", closed.text);
+                    assert_eq!(closed.status, 409, "close: {}", closed.text);
+                }
             } else if view["steps"][0]["evidence"]["awaitsSelection"] == true {
                 let revealed = self.post(&path("reveal"), &json!({})).await;
                 let own_id = self.account_ids.get(subject).map(|id| json!(id));
