@@ -68,7 +68,16 @@ pub fn matches_wildcards(pattern: &str, text: &str) -> bool {
 /// Returns whether a schema belongs to PostgreSQL or Domicile, so that no rule may reach it.
 #[must_use]
 pub fn is_system_schema(schema: &str) -> bool {
-    schema.starts_with("pg_") || ["information_schema", "domicile"].contains(&schema)
+    schema.starts_with("pg_")
+        || ["information_schema", "domicile", "domicile_import"].contains(&schema)
+}
+
+/// Expands to the SQL condition that the `pg_namespace` row `n` is no [system schema](is_system_schema).
+#[macro_export]
+macro_rules! is_user_schema_sql {
+    () => {
+        "n.nspname !~ '^(pg_|(information_schema|domicile|domicile_import)$)'"
+    };
 }
 
 /// Returns `SCHEMA.REST`, where `rest` is the text after the dot, such as a table name. The schema

@@ -38,11 +38,14 @@ const ERASURE_COUNT_SQL: &str = "SELECT coalesce(sum(pg_stat_get_function_calls(
 /// inheritance children, and tables that foreign key actions delete from or update. Also
 /// describes the tables whose relfilenode is in `$5`. The size of the tables in `$4` is estimated,
 /// because a rewrite may have locked them.
-const AFFECTED_TABLES_SQL: &str = "WITH RECURSIVE reached(oid, workflow) AS ( \
+const AFFECTED_TABLES_SQL: &str = concat!(
+    "WITH RECURSIVE reached(oid, workflow) AS ( \
       SELECT c.oid, w.workflow FROM unnest($1::text[], $2::text[], $3::text[]) AS w(schema, name, workflow) \
       JOIN pg_namespace n ON n.nspname = w.schema::name \
       JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = w.name::name \
-      WHERE c.relkind IN ('r', 'p', 'm') AND n.nspname !~ '^(pg_|(information_schema|domicile)$)' \
+      WHERE c.relkind IN ('r', 'p', 'm') AND ",
+    domicile_api::is_user_schema_sql!(),
+    " \
       UNION SELECT next.oid, r.workflow FROM reached r, LATERAL ( \
         SELECT i.inhrelid AS oid FROM pg_inherits i WHERE i.inhparent = r.oid \
         UNION ALL SELECT k.conrelid FROM pg_constraint k \
@@ -55,7 +58,8 @@ const AFFECTED_TABLES_SQL: &str = "WITH RECURSIVE reached(oid, workflow) AS ( \
         AND i.indpred IS NULL AND i.indexprs IS NULL) \
     FROM (TABLE reached UNION SELECT oid, NULL FROM pg_class WHERE relfilenode = ANY ($5)) r \
     JOIN pg_class c ON c.oid = r.oid JOIN pg_namespace n ON n.oid = c.relnamespace \
-    WHERE c.relkind IN ('r', 'p', 'm') AND c.relpersistence <> 't' AND c.relispopulated GROUP BY c.oid, n.nspname";
+    WHERE c.relkind IN ('r', 'p', 'm') AND c.relpersistence <> 't' AND c.relispopulated GROUP BY c.oid, n.nspname"
+);
 
 /// Updates `tracker` with new erasures, and runs the short jobs that are due. Returns the long
 /// jobs, except for tables in `running_oids`.

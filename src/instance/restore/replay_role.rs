@@ -21,8 +21,7 @@ use domicile_api::rights_targets::TableErasure;
 use domicile_shared::postgres::PgConnector;
 use domicile_shared::postgres::local::REPLAY_ROLE;
 
-/// Whether the schema `n` belongs neither to PostgreSQL nor to Domicile.
-const USER_SCHEMA_SQL: &str = "n.nspname !~ '^(pg_|information_schema$|domicile$)'";
+const USER_SCHEMA_SQL: &str = domicile_api::is_user_schema_sql!();
 /// Builds the statements that give the role `$1` what users have granted to the members of `$2` for
 /// their triggers.
 const TRIGGER_GRANTS_SQL: &str = "SELECT coalesce(string_agg(DISTINCT format('GRANT USAGE ON SCHEMA %s TO %I; GRANT %s ON %s TO %2$I;', \

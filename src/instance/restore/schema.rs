@@ -14,12 +14,11 @@ use tokio_postgres::Client;
 
 use crate::postgres::session::redact_error;
 use domicile_api::rights_targets::TableErasure;
+use domicile_api::schema_pattern::is_system_schema;
 use domicile_api::table_name::{self, split_or};
 
 /// The schema of unqualified table names.
 const DEFAULT_SCHEMA: &str = "public";
-/// Schemas that hold no application data.
-const SYSTEM_SCHEMAS: [&str; 4] = ["pg_catalog", "information_schema", "pg_toast", "domicile"];
 
 /// The relations in the restored database, by schema and name.
 pub type RestoredTables = BTreeMap<(String, String), RestoredTable>;
@@ -268,7 +267,7 @@ pub fn find_rename_candidates(
                     ["r", "p", "m"].contains(&table.kind.as_str()) && !table.is_partition;
                 let has_columns = required_columns().all(|column| table.columns.contains(column));
                 let excluded = rule_tables.contains(name) || unrelated_tables.contains(name);
-                let is_system = SYSTEM_SCHEMAS.contains(&name.0.as_str());
+                let is_system = is_system_schema(&name.0);
                 let candidate_name = table_name::join(DEFAULT_SCHEMA, &name.0, &name.1);
                 (has_rows && has_columns && !excluded && !is_system).then(|| RenameCandidate {
                     missing: rule.table.clone(),

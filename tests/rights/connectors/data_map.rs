@@ -157,6 +157,15 @@ async fn reports_the_table_that_a_mysql_trigger_fills() {
 }
 
 #[tokio::test]
+async fn tables_of_an_import_need_no_declaration() {
+    let fixture = SqlFixture::postgresql("CREATE TABLE users (id int PRIMARY KEY)").await;
+    let import = include_str!("../../../src/instance/import/source.sql");
+    fixture.execute(import).await;
+    let rules = "erase: [{table: users, where: {id: userId}}]";
+    assert_eq!(fixture.findings(rules).await, "");
+}
+
+#[tokio::test]
 async fn postgres_key_that_is_not_enforced_cascades_to_nothing() {
     let schema = "CREATE TABLE users (id int PRIMARY KEY); CREATE TABLE note (owner int CONSTRAINT k REFERENCES users ON DELETE CASCADE)";
     let (fixture, rules) = (

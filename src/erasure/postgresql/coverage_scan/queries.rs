@@ -48,10 +48,16 @@ macro_rules! is_user_table {
         is_user_table!("'r', 'p'")
     };
     ($kinds:literal) => {
-        concat!("c.oid >= 16384 AND c.relkind IN (", $kinds, ") AND c.relpersistence <> 't' AND c.relnamespace <> 'pg_toast'::regnamespace \
-         AND c.relnamespace NOT IN (SELECT oid FROM pg_namespace WHERE nspname IN ('domicile', 'information_schema')) \
+        concat!(
+            "c.oid >= 16384 AND c.relkind IN (",
+            $kinds,
+            ") \
+         AND c.relnamespace IN (SELECT n.oid FROM pg_namespace AS n WHERE ",
+            domicile_api::is_user_schema_sql!(),
+            ") \
          AND NOT EXISTS (SELECT FROM pg_depend AS e \
-           WHERE e.classid = 'pg_class'::regclass AND e.objid = c.oid AND e.deptype = 'e')")
+           WHERE e.classid = 'pg_class'::regclass AND e.objid = c.oid AND e.deptype = 'e')"
+        )
     };
 }
 
