@@ -68,10 +68,16 @@ impl RuleDependencies {
         }
     }
 
+    /// Returns the current rules in the form in which evidence records them.
+    #[must_use]
+    pub fn rule_set(&self) -> Option<String> {
+        (!self.dependent_rules.is_empty()).then(|| self.digests.clone())
+    }
+
     /// Adds the current rules to the evidence of one erasure.
     pub fn record_rules(&self, erased: &mut Evidence) {
-        if !self.dependent_rules.is_empty() && erased.has(FactKind::Rows) {
-            erased.record(Fact::RuleDigests(self.digests.clone()));
+        if erased.has(FactKind::Rows) || erased.has(FactKind::ResponseLost) {
+            erased.extend(self.rule_set().map(Fact::RuleDigests));
         }
     }
 
@@ -87,8 +93,10 @@ impl RuleDependencies {
             return;
         };
         let mut late: BTreeSet<&String> = BTreeSet::new();
-        // The retry of an erasure whose response was lost counts no rows.
-        let has_counts = erasures.first().is_some_and(|e| e.has(FactKind::Rows));
+        // Earlier releases recorded no rules with a lost response, and its retry counts no rows.
+        let has_counts = erasures
+            .first()
+            .is_some_and(|e| e.has(FactKind::Rows) || e.has(FactKind::RuleDigests));
         for (index, erasure) in erasures.iter().enumerate() {
             let (rows, digests) = (erasure.rows().unwrap_or_default(), erasure.rule_digests());
             // Earlier releases recorded only the tables, which may have been changed in any way.
@@ -102,9 +110,11 @@ impl RuleDependencies {
                 let keys = identifiers.values(name);
                 uses_keys && !keys.is_empty() && keys.iter().all(|key| is_generated_key(key))
             };
+            // Without a response, the erasure may have made every change that its rules can make.
+            let is_unanswered = recorded.is_some() && erasure.has(FactKind::ResponseLost);
             let is_lost = |source: &Source| {
                 let count = rows.get(&source.counted_as);
-                count.is_some_and(|count| *count > 0 || !has_counts)
+                (is_unanswered || count.is_some_and(|count| *count > 0 || !has_counts))
                     && recorded.is_none_or(|(_, changes)| {
                         changes.contains(&digest_change(&source.table, source.column.as_deref()))
                     })

@@ -21,7 +21,7 @@ use domicile_requests::operations::Operation;
 /// The subquery runs at most once, after the claim has locked the legal holds.
 const CLAIM_QUERY: Query = Query {
     sql: "SELECT *, CASE WHEN $3 = 'erase' THEN (SELECT worker.held_subjects_digest($1)) END AS holds \
-          FROM worker.claim_steps($1, $2, $3, $4, $5, $6, $7)",
+          FROM worker.claim_steps($1, $2, $3, $4, $5, $6, $7, $8)",
     types: &[
         Type::TEXT,
         Type::TEXT,
@@ -29,6 +29,7 @@ const CLAIM_QUERY: Query = Query {
         Type::TEXT,
         Type::INT4,
         Type::FLOAT8,
+        Type::TEXT,
         Type::TEXT,
     ],
     timeout: Duration::from_secs(5),
@@ -55,6 +56,9 @@ pub struct Claim<'a> {
     pub lease_duration: Duration,
     /// The digest of the worker's rules for the target. The ledger checks it only for erasures.
     pub rules_digest: Option<&'a str>,
+    /// For erasures at a SQL target, the digests of the single rules. The ledger adds them to the
+    /// evidence of an attempt whose result is lost.
+    pub rule_set: Option<&'a str>,
 }
 
 #[derive(Debug)]
@@ -129,7 +133,7 @@ impl Ledger {
     /// The commit does not wait for the quorum. The SQL function `worker.claim_steps` explains why that
     /// is safe.
     pub async fn claim_steps(&self, claim: Claim<'_>) -> Result<ClaimedBatch, LedgerError> {
-        let params: [&(dyn ToSql + Sync); 7] = [
+        let params: [&(dyn ToSql + Sync); 8] = [
             &claim.target,
             &claim.region,
             &claim.operation.as_str(),
@@ -137,6 +141,7 @@ impl Ledger {
             &i32::try_from(claim.limit).unwrap_or(i32::MAX),
             &claim.lease_duration.as_secs_f64(),
             &claim.rules_digest,
+            &claim.rule_set,
         ];
         let rows = self.pool.query(&CLAIM_QUERY, &params).await?;
         let steps = rows.iter().map(parse_claimed_step);

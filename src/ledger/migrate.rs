@@ -97,6 +97,7 @@ const MIGRATIONS: &[Migration] = &[
     (63, "identifier_changes", include_str!("migrations/0063_identifier_changes.sql")),
     (64, "unresolved_access", include_str!("migrations/0064_unresolved_access.sql")),
     (65, "submitters", include_str!("migrations/0065_submitters.sql")),
+    (66, "rule_sets", include_str!("migrations/0066_rule_sets.sql")),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

@@ -49,9 +49,12 @@ pub fn merge_erasures(
         };
         // Keep only the first erasure under each set of rules, which shows what those have changed, and the
         // latest one. Otherwise, the evidence for a cache that is refilled for days would grow without limit.
+        // The first counts after a lost response stay too.
         if let [.., previous, latest] = erasures.as_slice()
             && (!latest.has(FactKind::RuleDigests)
-                || latest.rule_digests() == previous.rule_digests())
+                || latest.rule_digests() == previous.rule_digests()
+                    && (latest.has(FactKind::ResponseLost)
+                        || !previous.has(FactKind::ResponseLost)))
         {
             erasures.pop();
         }

@@ -43,6 +43,11 @@ pub trait Executor {
     /// Runs before each claim, and before each wait for the circuit breaker.
     fn prepare_claim(&mut self, _state: &LoopState) {}
 
+    /// Returns the value for [`Claim::rule_set`].
+    fn rule_set(&self) -> Option<String> {
+        None
+    }
+
     fn observe_claim(&self, _reached_ledger: bool) {}
 
     /// Removes the steps from a batch that are executed elsewhere, in `tasks`.
@@ -154,6 +159,7 @@ pub async fn run<E: Executor>(context: Arc<LoopContext>, mut executor: E) {
         // Measure the lease from before the claim is sent, so that network latency shortens the
         // local lease instead of extending it.
         let claim_sent_at = BootInstant::now();
+        let rule_set = executor.rule_set();
         let claim = Claim {
             operation: context.operation,
             target: &context.target.name,
@@ -162,6 +168,7 @@ pub async fn run<E: Executor>(context: Arc<LoopContext>, mut executor: E) {
             limit,
             lease_duration: LEASE_DURATION,
             rules_digest: Some(&context.rules_digest),
+            rule_set: rule_set.as_deref(),
         };
         let claimed = context.ledger.claim_steps(claim).await;
         executor.observe_claim(claimed.is_ok());

@@ -58,6 +58,7 @@ impl Claiming for Ledger {
             limit,
             lease_duration,
             rules_digest: None,
+            rule_set: None,
         };
         Ok(self.claim_steps(claim).await?.steps)
     }

@@ -148,6 +148,10 @@ COMMENT ON COLUMN ledger.verification.deferred IS 'Whether the relay deferred th
 COMMENT ON COLUMN ledger.closed.kept_everything IS 'True for a deletion that retained all data that it found. Otherwise null.';
 COMMENT ON COLUMN ledger.access_key.subject_key IS 'One of request.subject_keys of an open access request.';
 COMMENT ON COLUMN ledger.unresolved_access.request IS 'An access request whose account has not been looked up yet.';
+COMMENT ON COLUMN ledger.step.claimed_at IS 'When the step was last claimed. A failover may have lost a later claim.';
+COMMENT ON COLUMN ledger.rule_set.hash IS 'The SHA-256 of digests, which can be too long for an index.';
+COMMENT ON COLUMN ledger.rule_set.digests IS 'The ruleDigests that the evidence of an erasure under these rules has.';
+COMMENT ON COLUMN ledger.rule_set.used_until IS 'No erasure was claimed under these rules after this time.';
 COMMENT ON COLUMN ledger.subject_lock.subject IS 'A request.subject that is being submitted. The same transaction deletes the row.';
 COMMENT ON COLUMN ledger.export_wait.access IS 'The access request whose exports the deletion waits for. Null if the deletion must be checked again.';
 COMMENT ON COLUMN ledger.repetition.idempotency IS 'The hash of the idempotency key of a submission that request answers, or else its ID.';

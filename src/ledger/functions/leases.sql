@@ -2,13 +2,15 @@
 
 -- Leases up to `max_rows` steps of one operation at a target for `seconds`, earliest deadline first, and returns them
 -- with their encrypted requests. `until` is the end of the lease, and `erasure` the evidence of earlier attempts.
--- `digest` identifies the worker's rules. `region` must be one of the queue's or, after a move, one of the target's.
+-- `digest` identifies the worker's rules, and `rule_set` has the digests of each SQL erasure rule and of what it changes.
+-- `region` must be one of the queue's or, after a move, one of the target's.
 --
 -- The commit does not wait for the quorum, so after a failover another worker may get the same step. Its random lease
 -- token differs, unlike a counter, so the first worker's result is ignored. If a worker died on a step, or a claim may
 -- have been lost, `erasure` reports that data may already have been erased.
 CREATE OR REPLACE FUNCTION worker.claim_steps(
-    target_name text, region text, claimed_operation text, worker_name text, max_rows integer, seconds double precision, digest text)
+    target_name text, region text, claimed_operation text, worker_name text, max_rows integer, seconds double precision, digest text,
+    rule_set text DEFAULT NULL)
 RETURNS TABLE (request uuid, queue integer, lease uuid, until timestamptz, kind text, received_at timestamptz,
                submitted_at timestamptz, deadline timestamptz, attempts integer, failures integer, settling boolean,
                erasure jsonb, epoch date, wrapped_key bytea, ciphertext bytea, purposes text[], correction bytea)
@@ -56,7 +58,7 @@ BEGIN
             last_failure = CASE s.state WHEN 'leased' THEN 'lease-expired' ELSE s.last_failure END,
             detail = CASE s.state WHEN 'leased' THEN 'the lease expired because the worker exited or hung; the step will be retried'
                      ELSE s.detail END,
-            erasure = CASE WHEN s.state = 'leased' AND ledger.is_erasure_queue(s.queue) THEN ledger.add_unconfirmed_attempt(s.erasure) ELSE s.erasure END
+            erasure = CASE WHEN s.state = 'leased' AND ledger.is_erasure_queue(s.queue) THEN ledger.add_unconfirmed_attempt(s) ELSE s.erasure END
         WHERE s.ctid = ANY (picked);
     END IF;
 
@@ -87,7 +89,7 @@ BEGIN
     WITH claimed AS (
         UPDATE ledger.step s
         SET state = 'leased', lease = token, worker = worker_name, attempts = s.attempts + 1,
-            due_at = now() + make_interval(secs => seconds), timeline = current_timeline,
+            due_at = now() + make_interval(secs => seconds), timeline = current_timeline, claimed_at = now(),
             erasure = ledger.pending_evidence(s, current_timeline, assume_lost_claim => true)
         WHERE s.ctid = ANY (picked)
         RETURNING s.*)
@@ -100,6 +102,9 @@ BEGIN
     FROM claimed c JOIN ledger.request r
         ON r.id = ANY (ARRAY[c.request]) AND claimed_operation IN (ledger.operation_of(r.kind), 'resolve')
     ORDER BY c.deadline, c.received_at, c.request;
+    IF FOUND AND rule_set IS NOT NULL THEN
+        PERFORM ledger.record_rule_set(target_name, rule_set);
+    END IF;
 END
 $$;
 
@@ -183,13 +188,38 @@ $$;
 
 -- Returns a step's erasure evidence, amended for an attempt that may have erased data without reporting it. In the
 -- evidence, `erased` lists the attempts, `unanswered` marks one without a result, and a missing `found` means unknown.
-CREATE OR REPLACE FUNCTION ledger.add_unconfirmed_attempt(erasure jsonb) RETURNS jsonb
-LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+--
+-- For a SQL target, it lists one such attempt for each rule set under which the step may have been claimed, unless the
+-- evidence has that set already. These come first, because a second probe reads the last attempt.
+CREATE OR REPLACE FUNCTION ledger.add_unconfirmed_attempt(s ledger.step) RETURNS jsonb
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    -- If no data had been found so far, that is now unknown.
+    evidence jsonb := CASE WHEN s.erasure -> 'found' = 'false' THEN s.erasure - 'found' ELSE s.erasure END;
+    recorded jsonb := coalesce(s.erasure -> 'erased', '[]');
+    lost jsonb := (
+        SELECT jsonb_agg(jsonb_build_object('unanswered', true, 'ruleDigests', used.digests) ORDER BY used.used_until)
+        FROM ledger.rule_set used
+        WHERE used.target = (SELECT q.target FROM ledger.queue q WHERE q.id = s.queue)
+            AND used.used_until > coalesce(s.claimed_at, (SELECT r.submitted_at FROM ledger.request r WHERE r.id = s.request))
+            AND NOT recorded @> jsonb_build_array(jsonb_build_object('ruleDigests', used.digests)));
 BEGIN
-    RETURN CASE WHEN erasure IS NULL THEN '{"erased": [{"unanswered": true}]}'
-                -- No data had been found so far, but now that is unknown.
-                WHEN erasure -> 'found' = 'false' THEN erasure - 'found'
-                ELSE erasure END;
+    RETURN CASE WHEN lost IS NULL THEN coalesce(evidence, '{"erased": [{"unanswered": true}]}')
+                ELSE coalesce(evidence, '{}') || jsonb_build_object('erased', lost || recorded) END;
+END
+$$;
+
+-- Records that workers are erasing at a target under a rule set. The record must outlast a failover that loses the
+-- claim, so it waits for the quorum, and covers the claims of the next ten seconds.
+CREATE OR REPLACE FUNCTION ledger.record_rule_set(target_name text, rule_set text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE set_hash bytea := sha256(convert_to(rule_set, 'UTF8'));
+BEGIN
+    IF NOT EXISTS (SELECT FROM ledger.rule_set used WHERE used.target = target_name AND used.hash = set_hash AND used.used_until > clock_timestamp()) THEN
+        PERFORM ledger.require_quorum_commit();
+        INSERT INTO ledger.rule_set (target, hash, digests, used_until) VALUES (target_name, set_hash, rule_set, clock_timestamp() + interval '10 seconds')
+        ON CONFLICT (target, hash) DO UPDATE SET used_until = excluded.used_until;
+    END IF;
 END
 $$;
 
@@ -199,10 +229,10 @@ $$;
 --
 -- A negated timeline marks a step from before schema version 7, which did not record lost responses. Any attempt makes
 -- such a step uncertain, even without a failover.
-CREATE OR REPLACE FUNCTION ledger.pending_evidence(s ledger.step, current_timeline integer, assume_lost_claim boolean) RETURNS jsonb IMMUTABLE
+CREATE OR REPLACE FUNCTION ledger.pending_evidence(s ledger.step, current_timeline integer, assume_lost_claim boolean) RETURNS jsonb STABLE
     RETURN CASE WHEN NOT ledger.is_erasure_queue(s.queue) THEN NULL
                 WHEN s.timeline = current_timeline OR s.attempts = 0 AND (s.timeline = -current_timeline OR NOT assume_lost_claim) THEN s.erasure
-                ELSE ledger.add_unconfirmed_attempt(s.erasure) END;
+                ELSE ledger.add_unconfirmed_attempt(s) END;
 
 -- Returns the evidence of what a step in any state has erased or may have erased, or null. It must survive when the
 -- step is reset, or ends without a worker.
@@ -211,7 +241,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     -- Parking has already recorded any lost claim. A manual queue has no claims to lose.
     RETURN CASE WHEN NOT ledger.is_erasure_queue(s.queue) OR s.state = 'parked' THEN s.erasure
-                WHEN s.state = 'leased' THEN ledger.add_unconfirmed_attempt(s.erasure)
+                WHEN s.state = 'leased' THEN ledger.add_unconfirmed_attempt(s)
                 WHEN s.state <> 'done' THEN ledger.pending_evidence(s, ledger.timeline(),
                     assume_lost_claim => (SELECT NOT q.manual FROM ledger.queue q WHERE q.id = s.queue))
                 -- Of a finished step, keep the erasures, but not the fields that say how the step ended.

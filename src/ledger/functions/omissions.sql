@@ -89,7 +89,7 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.late_rule_omissions(target_name text, evidence jsonb) RETURNS TABLE (name text, detail text, accepted jsonb)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT late.name, format(
-        'the rule for %1$s was added or changed after this request had erased the rows or columns by which it finds the data subject''s '
+        'the rule for %1$s was added or changed after this request may have erased the rows or columns by which it finds the data subject''s '
         'rows, so those may remain: select them with `where` instead, or erase the unlinked rows of %1$s yourself. Then add '
         '{target: %2$s, omission: "%3$s", reason: ErasedSeparately, because: REASON} to spec.acceptedOmissions, '
         'and remove it once the request has closed',

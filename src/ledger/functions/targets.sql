@@ -119,7 +119,7 @@ BEGIN
     -- Workers ignore manual queues, so no claim would make their leased and waiting steps ready again.
     UPDATE ledger.step s
     SET state = 'ready', due_at = NULL, lease = NULL, worker = NULL, settling = false, failures = 0, last_failure = NULL, detail = NULL,
-        erasure = CASE WHEN s.state = 'leased' AND ledger.is_erasure_queue(s.queue) THEN ledger.add_unconfirmed_attempt(s.erasure) ELSE s.erasure END
+        erasure = CASE WHEN s.state = 'leased' AND ledger.is_erasure_queue(s.queue) THEN ledger.add_unconfirmed_attempt(s) ELSE s.erasure END
     WHERE s.ctid = ANY (ARRAY(
         SELECT batch.ctid FROM ledger.queue q CROSS JOIN LATERAL (
             SELECT pending.ctid FROM ledger.step pending WHERE pending.queue = q.id AND pending.state IN ('leased', 'waiting')
@@ -225,7 +225,7 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
     UPDATE ledger.step s
     SET state = 'done', outcome = 'retired', lease = NULL, worker = NULL, due_at = NULL, settling = false, erasure = NULL,
-        evidence = CASE WHEN s.state = 'leased' AND ledger.is_erasure_queue(s.queue) THEN ledger.add_unconfirmed_attempt(s.erasure)
+        evidence = CASE WHEN s.state = 'leased' AND ledger.is_erasure_queue(s.queue) THEN ledger.add_unconfirmed_attempt(s)
                         ELSE coalesce(ledger.pending_evidence(s, ledger.timeline(), assume_lost_claim => false), '{}') END
                    || jsonb_build_object('reason', reason, 'by', actor, 'at', now()),
         finished_at = now()

@@ -91,6 +91,10 @@ impl Executor for ErasureExecutor {
         self.target_state.gate.scanned = self.signals.scanned.borrow().clone();
     }
 
+    fn rule_set(&self) -> Option<String> {
+        self.signals.dependencies.borrow().rule_set()
+    }
+
     fn observe_claim(&self, reached_ledger: bool) {
         self.ledger_reachable
             .store(reached_ledger, Ordering::Relaxed);

@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::deployment::Deployment;
+use super::deployment::{Deployment, spawn_worker};
 use crate::connectors::sql_fixture::SqlFixture;
+use crate::servers::poll_until;
 
 const CLINIC: &str = "
     CREATE TABLE patient (id int PRIMARY KEY, name text);
@@ -81,6 +82,58 @@ async fn request_waits_until_a_rule_can_find_the_rows_of_an_erased_parent() {
     };
     let [postgresql, mariadb] = SqlFixture::both(CLINIC).await;
     tokio::join!(run(&postgresql), run(&mariadb));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn request_waits_although_the_result_of_the_erasure_that_deleted_the_parent_was_lost() {
+    let refuse_results = "
+        CREATE FUNCTION public.refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE query_canceled; END';
+        CREATE TRIGGER refuse BEFORE UPDATE ON ledger.step FOR EACH ROW
+        WHEN (OLD.state = 'leased' AND NEW.state = 'done') EXECUTE FUNCTION public.refuse()";
+    let run = async |earlier_rules: Option<&str>, loss: &str| {
+        let app = SqlFixture::postgresql(CLINIC).await;
+        let mut clinic = Deployment::start(&app, earlier_rules.unwrap_or(FIRST)).await;
+        let ledger = clinic.ledger.superuser().await;
+        if earlier_rules.is_none() {
+            ledger.batch_execute(refuse_results).await.unwrap();
+        }
+        let id = clinic.submit(json!({"customerId": "6"})).await;
+        if earlier_rules.is_some() {
+            clinic.wait_for_state(&id, "in-review").await.unwrap();
+            ledger.batch_execute(refuse_results).await.unwrap();
+            clinic.change(&app, FIRST);
+            let digest = clinic.workflow.targets[0].rules_digest();
+            let published = format!("SELECT FROM ledger.target WHERE rules = '{digest}'");
+            clinic.wait_for_row(&published).await;
+            let retry = format!("/v1/requests/{id}/retry");
+            assert_eq!(clinic.client.post(&retry, &json!({})).await.status, 200);
+        }
+        let is_erased = async || app.query_value("SELECT count(*) FROM visit").await == "0";
+        assert!(poll_until(is_erased).await, "{}", clinic.worker_log());
+        clinic.worker.kill().await.unwrap();
+        let lose = format!("DROP TRIGGER refuse ON ledger.step; UPDATE ledger.step SET {loss}");
+        ledger.batch_execute(&lose).await.unwrap();
+
+        clinic.change(&app, &complete("follow: {taken_at: visit}"));
+        clinic.worker = spawn_worker(&clinic.ledger);
+        assert_eq!(
+            wait_for_omissions(&mut clinic, &id).await,
+            ["unlinked rows of lab_result"]
+        );
+    };
+    let expired_lease = "due_at = now()";
+    let failover = "state = 'ready', lease = NULL, worker = NULL, due_at = NULL, claimed_at = NULL, attempts = 0, timeline = timeline + 1";
+    let keeps_visits = FIRST
+        .replace("- {table: visit, follow: {patient_id: patient}}\n", "")
+        .replace(
+            "dataMap: [",
+            "dataMap: [{table: visit, subjectData: None}, ",
+        );
+    tokio::join!(
+        run(None, expired_lease),
+        run(None, failover),
+        run(Some(&keeps_visits), expired_lease)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
