@@ -44,8 +44,8 @@ pub enum RequestAction {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         outcome: Option<String>,
     },
-    /// Cancels the steps that fail because an identifier is missing, after the request was
-    /// resubmitted with that identifier. Too late if no step fails for that reason.
+    /// Cancels all unfinished steps and closes the request, after it was resubmitted with corrected
+    /// identifiers. Too late unless a step fails because of an identifier.
     Supersede,
     /// Records a download of the export. Must be applied before any export data is sent.
     Fetch,

@@ -254,17 +254,17 @@ pub async fn close(
     action_response(&gateway, id, action_outcome, conflict_detail).await
 }
 
-/// Mark failing steps as superseded by a new request.
+/// Close a request that a new request replaces.
 ///
 /// Use this when a target cannot process a request because an identifier is missing (`lastFailure` is `identifier`). First submit a new
-/// request that includes the identifier, then call this operation on the original request. The steps that fail for this reason are canceled
-/// with outcome `retired`. Their evidence records the caller, the time and the reason code `filed-anew`. The other steps of the original
-/// request continue. Repeating the call has no further effect.
+/// request that includes the identifier, then call this operation on the original request. The original closes, and all of its unfinished
+/// steps are canceled with outcome `retired`, because a mistyped identifier could select another person. Their evidence records the
+/// caller, the time and the reason code `filed-anew`. Repeating the call has no further effect.
 #[utoipa::path(
     post, path = "/v1/requests/{id}/supersede", tag = "requests", operation_id = "supersedeRequest",
     params(("id" = Uuid, Path, description = "The request ID")),
     responses(
-        (status = 200, description = "The steps that failed for lack of an identifier now have outcome `retired`: they \
+        (status = 200, description = "The request is closed. Its unfinished steps now have outcome `retired`: they \
             will not be retried, and the new request that you submitted replaces them", body = api_types::Request),
         (status = 403, description = "The caller is not authorized"),
         (status = 404, description = "The request does not exist"),

@@ -257,8 +257,7 @@ BEGIN
     -- A repeated lookup keeps the accounts that were found, and detects a recycled address.
     resolves_again := ledger.repeat_lookup(request_id);
     -- Reset the steps that workers finished, with the current deadline. If the lookup repeats, so do the steps that
-    -- it left without an identifier (`unresolved`). Decisions by staff stand, except a resubmission (`filed-anew`),
-    -- because the rules may no longer need the missing identifier. Retired steps, and any step if
+    -- it left without an identifier (`unresolved`). Decisions by staff stand. Retired steps, and any step if
     -- `may_have_erased`, can have erased data, so that part of their evidence moves to `erasure` for the next attempt.
     UPDATE ledger.step s
     SET erasure = CASE WHEN ledger.is_erasure_queue(s.queue) AND (s.outcome = 'retired' OR may_have_erased) AND s.evidence ? 'erased'
@@ -268,7 +267,7 @@ BEGIN
         until = NULL, section = NULL, evidence = NULL, finished_at = NULL, rules = NULL, timeline = ledger.timeline()
     FROM ledger.request r, ledger.queue q WHERE r.id = request_id AND s.request = request_id AND q.id = s.queue
         AND CASE WHEN q.operation = 'resolve' OR s.evidence ->> 'reason' = 'unresolved' THEN resolves_again
-                 ELSE s.outcome NOT IN ('retired', 'excepted', 'attested') OR s.evidence ->> 'reason' = 'filed-anew' END;
+                 ELSE s.outcome NOT IN ('retired', 'excepted', 'attested') END;
     PERFORM ledger.advance_requests(ARRAY[request_id]);
 END
 $$;
@@ -386,13 +385,12 @@ BEGIN
 END
 $$;
 
--- Retires the steps that fail for lack of an identifier, after the request was resubmitted with it (`filed-anew`), and
--- closes the request if no other step remains. Returns a result code: `too-late` if it has no such step.
+-- Closes a request that was resubmitted with corrected identifiers, and retires its unfinished steps (`filed-anew`). A
+-- mistyped identifier may be another person's, so no target may use it again. Returns a result code: `too-late` unless
+-- a step fails because of an identifier.
 CREATE OR REPLACE FUNCTION ledger.supersede(request_id uuid, actor text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    failing_queues integer[];
-    closed_steps jsonb;
+DECLARE closed_steps jsonb;
 BEGIN
     PERFORM ledger.require_quorum_commit();
     PERFORM FROM ledger.request WHERE id = request_id FOR UPDATE;
@@ -401,14 +399,13 @@ BEGIN
         RETURN CASE WHEN closed_steps IS NULL THEN 'unknown' WHEN closed_steps @> '[{"evidence": {"reason": "filed-anew"}}]' THEN 'already'
                     ELSE 'too-late' END;
     END IF;
-    SELECT array_agg(s.queue) INTO failing_queues FROM ledger.step s
+    PERFORM FROM ledger.step s
     WHERE s.request = request_id AND s.state IN ('ready', 'leased', 'waiting') AND s.last_failure = 'identifier' AND NOT s.settling;
-    IF failing_queues IS NULL THEN
+    IF NOT FOUND THEN
         RETURN CASE WHEN EXISTS (SELECT FROM ledger.step s WHERE s.request = request_id AND s.evidence ->> 'reason' = 'filed-anew')
                     THEN 'already' ELSE 'too-late' END;
     END IF;
-    PERFORM ledger.retire_steps(ARRAY[request_id], failing_queues, reason => 'filed-anew', actor => actor);
-    PERFORM ledger.unpark_steps(ARRAY[request_id]);
+    PERFORM ledger.retire_steps(ARRAY[request_id], ARRAY(SELECT q.id FROM ledger.queue q), reason => 'filed-anew', actor => actor);
     PERFORM ledger.complete_requests(ARRAY[request_id]);
     RETURN 'changed';
 END

@@ -2,7 +2,8 @@
 
 -- Moves each of these requests whose steps are all done to its next state. The caller must have locked them. Verdicts:
 --   late       outdated, because a target was added or its rules changed: gets the missing steps
---   applied    an opt-out or correction that needs no more work: closes (an opt-out even without a match)
+--   applied    a superseded request, or an opt-out or correction that needs no more work: closes (an opt-out even
+--              without a match)
 --   unapplied  an opt-out or correction that staff must finish: goes to review
 --   unlinked   a rule came too late to find its rows: is blocked in review, unless `despite_omissions`
 --   exported   an access request with data: becomes ready for delivery
@@ -50,15 +51,15 @@ BEGIN
     CROSS JOIN LATERAL (
         SELECT CASE
             WHEN r.state IN ('in-review', 'ready') AND NOT r.blocked_by_omission THEN NULL
+            WHEN steps.is_resubmitted THEN 'applied'
             WHEN NOT steps.covered_targets @> CASE r.kind WHEN 'deletion' THEN erasure_targets ELSE ledger.required_targets(r.id) END THEN 'late'
             WHEN r.state = 'awaiting-approval' THEN NULL
             WHEN ledger.is_manual_kind(r.kind) THEN CASE
-                WHEN steps.is_resubmitted THEN 'applied'
                 WHEN ledger.manual_work(r) IS NOT NULL THEN 'unapplied'
                 WHEN steps.found OR r.kind = 'opt-out' AND coalesce('unresolved' = ANY (steps.retirement_reasons), true) THEN 'applied' ELSE 'unapplied' END
             WHEN steps.has_late_rule IS TRUE AND NOT despite_omissions AND ledger.is_blocked_by_late_rule(r.id) THEN 'unlinked'
             WHEN steps.found AND steps.has_export AND r.kind = 'access' THEN 'exported'
-            WHEN steps.found OR 'filed-anew' = ANY (steps.retirement_reasons) OR 'unresolved' <> ALL (steps.retirement_reasons) THEN 'matched'
+            WHEN steps.found OR 'unresolved' <> ALL (steps.retirement_reasons) THEN 'matched'
             ELSE 'unmatched' END
         -- OFFSET 0 forces one lookup and one evaluation for each request.
         FROM ledger.request r WHERE r.id = steps.request OFFSET 0) v (verdict);

@@ -145,7 +145,7 @@ COMMENT ON COLUMN ledger.verification.code_hash IS 'A keyed hash of the token an
 COMMENT ON COLUMN ledger.verification.ciphertext IS 'The code, language and any address, encrypted with a daily key. Null after an hour.';
 COMMENT ON COLUMN ledger.verification.due_at IS 'When a worker can next claim the email. Null once it is sent or discarded.';
 COMMENT ON COLUMN ledger.verification.deferred IS 'Whether the relay deferred this email, which says nothing about the others.';
-COMMENT ON COLUMN ledger.closed.kept_everything IS 'True for a deletion that retained all data that it found. Otherwise null.';
+COMMENT ON COLUMN ledger.closed.kept_everything IS 'True for a deletion that retained all data that it found, or was superseded before it erased any. Otherwise null.';
 COMMENT ON COLUMN ledger.access_key.subject_key IS 'One of request.subject_keys of an open access request.';
 COMMENT ON COLUMN ledger.unresolved_access.request IS 'An access request whose account has not been looked up yet.';
 COMMENT ON COLUMN ledger.step.claimed_at IS 'When the step was last claimed. A failover may have lost a later claim.';

@@ -55,13 +55,13 @@ END
 $$;
 
 -- Marks those of these closed deletion requests whose exceptions and retention rules have kept all data that they found,
--- and returns their IDs. Their outcome is a denial, so lookups must not report an erasure.
+-- or that were superseded before they erased any, and returns their IDs. Lookups must not report an erasure for them.
 CREATE OR REPLACE FUNCTION ledger.mark_fully_retained(request_ids uuid[]) RETURNS uuid[]
 LANGUAGE sql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
     WITH marked AS (
         UPDATE ledger.closed c SET kept_everything = true
         WHERE c.id = ANY (request_ids) AND (
-            SELECT bool_or(step.facts ?| '{exception,retained}') AND NOT bool_or(CASE
+            SELECT bool_or(step.facts ?| '{exception,retained}' OR step.facts @> '{"reason": "filed-anew"}') AND NOT bool_or(CASE
                 WHEN step.facts ?| '{exception,reason,attestation}' THEN step.facts ? 'erased' AND NOT step.facts @> '{"found": false}'
                     OR step.facts @> '{"attestation": "done"}' OR step.facts @> '{"reason": "erased-by-hand"}'
                 WHEN step.facts ? 'retained' THEN NOT step.facts ? 'erased' OR step.facts @? '$.erased[*] ? (!exists(@.rows) || @.rows.* > 0)'

@@ -238,7 +238,7 @@ async fn possible_erasure_before_failover_is_not_reported_as_no_match() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn supersede_retires_only_steps_that_lack_an_identifier() {
+async fn supersede_needs_an_identifier_failure_and_retires_all_unfinished_steps() {
     with_timeout(async {
         let targets = two_targets();
         let fixture = LedgerFixture::with_targets(&targets).await;
@@ -266,29 +266,15 @@ async fn supersede_retires_only_steps_that_lack_an_identifier() {
                 .await,
             Ok(ActionOutcome::AlreadyApplied)
         );
-        let view = fixture.get_request(id).await;
-        assert_eq!(
-            view.steps[0].state,
-            StepState::Waiting,
-            "the step failed for another reason"
-        );
-        assert_eq!(view.steps[1].outcome, Some(FinalOutcome::Retired));
-        let evidence = view.steps[1].evidence.as_ref().unwrap();
-        assert_eq!(
-            (&evidence["by"], &evidence["reason"]),
-            (&Value::from("desk"), &Value::from("filed-anew"))
-        );
-        // Target `b` is still in the workflow, but its step is not recreated for this request.
-        assert_eq!(fixture.worker.retry_failed_steps("a").await, Ok(1));
-        assert_eq!(fixture.finish_steps("a", Some(true)).await, 1);
         assert_eq!(fixture.state(id).await, RequestState::Closed);
-        assert_eq!(
-            fixture
-                .gateway
-                .apply_action(id, "desk", &RequestAction::Supersede)
-                .await,
-            Ok(ActionOutcome::AlreadyApplied)
-        );
+        for step in fixture.get_request(id).await.steps {
+            assert_eq!(step.outcome, Some(FinalOutcome::Retired));
+            let evidence = step.evidence.unwrap();
+            assert_eq!(
+                (&evidence["by"], &evidence["reason"]),
+                (&Value::from("desk"), &Value::from("filed-anew"))
+            );
+        }
     })
     .await;
 }
@@ -368,45 +354,28 @@ async fn step_without_rules_digest_is_repeated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn superseded_request_is_retryable_and_no_match_needs_a_search() {
+async fn superseded_request_runs_at_no_new_target_and_is_an_erasure_only_if_it_erased() {
     with_timeout(async {
-        let targets = two_targets();
-        let fixture = LedgerFixture::with_targets(&targets).await;
-        let id = fixture.submit(&unique_deletion(true), &targets).await;
-        assert_eq!(fixture.finish_steps("a", Some(false)).await, 1);
-        fail_next_step(&fixture, "b", "identifier").await;
-        assert_eq!(
-            fixture
-                .gateway
-                .apply_action(id, "desk", &RequestAction::Supersede)
-                .await,
-            Ok(ActionOutcome::Applied)
-        );
-        assert_eq!(fixture.state(id).await, RequestState::InReview);
-        assert_eq!(
-            fixture
-                .gateway
-                .apply_action(id, "ben", &RequestAction::Retry)
-                .await,
-            Ok(ActionOutcome::Applied)
-        );
-        for target in ["a", "b"] {
-            assert_eq!(fixture.state(id).await, RequestState::Open);
-            assert_eq!(fixture.finish_steps(target, Some(false)).await, 1);
+        for found in [false, true] {
+            let targets = two_targets();
+            let fixture = LedgerFixture::with_targets(&targets).await;
+            let id = fixture.submit(&unique_deletion(true), &targets).await;
+            assert_eq!(fixture.finish_steps("a", Some(found)).await, 1);
+            fail_next_step(&fixture, "b", "identifier").await;
+            let extended = ["a", "b", "c"].map(|name| target(name, &[REGION]));
+            fixture.worker.publish_targets(2, &extended).await.unwrap();
+            assert_eq!(
+                fixture
+                    .gateway
+                    .apply_action(id, "desk", &RequestAction::Supersede)
+                    .await,
+                Ok(ActionOutcome::Applied)
+            );
+            assert_eq!(fixture.state(id).await, RequestState::Closed);
+            assert_eq!(fixture.get_request(id).await.steps.len(), 2);
+            let erased = fixture.superuser.execute("SELECT FROM ledger.erased", &[]);
+            assert_eq!(erased.await.unwrap() > 0, found);
         }
-        assert_eq!(fixture.state(id).await, RequestState::InReview);
-
-        let unsearched = fixture.submit(&unique_deletion(true), &targets).await;
-        fail_next_step(&fixture, "a", "identifier").await;
-        fail_next_step(&fixture, "b", "identifier").await;
-        assert_eq!(
-            fixture
-                .gateway
-                .apply_action(unsearched, "desk", &RequestAction::Supersede)
-                .await,
-            Ok(ActionOutcome::Applied)
-        );
-        assert_eq!(fixture.state(unsearched).await, RequestState::Closed);
     })
     .await;
 }
