@@ -62,15 +62,17 @@ BEGIN
 END
 $$;
 
--- Returns the `reason` and `detail` of a blocker if such a lookup has been pending for a minute, or else null.
+-- Returns the `reason` and `detail` of a blocker if such a lookup has failed or been pending for a minute, or else null.
 CREATE OR REPLACE FUNCTION ledger.access_lookup_blocker() RETURNS jsonb
-LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off SET enable_seqscan = off AS $$
 BEGIN
     RETURN (
         SELECT jsonb_build_object('reason', 'access-unresolved', 'detail', format(
             'later deletions wait for the account lookup of access request %s, because they could erase its data; '
             'fix the error that its lookup shows, or deny or withdraw that request', a.id))
-        FROM ledger.first_unresolved_accesses() a WHERE a.submitted_at < now() - interval '1 minute' ORDER BY a.submitted_at LIMIT 1);
+        FROM ledger.first_unresolved_accesses() a
+        WHERE a.submitted_at < now() - interval '1 minute' OR EXISTS (SELECT FROM ledger.step s WHERE s.request = a.id AND s.failures > 0)
+        ORDER BY a.submitted_at LIMIT 1);
 END
 $$;
 

@@ -298,6 +298,11 @@ async fn pending_lookup_goes_first_delays_only_later_deletions_and_is_reported()
         letter.received_at -= Duration::from_secs(86_400);
         let letter = submit(letter, 30).await;
         assert_waits(&fixture, later, letter).await;
+        // A failure is reported at once.
+        assert_eq!(blocker().await, None);
+        let fail = "UPDATE ledger.step SET attempts = 1, failures = 1, last_failure = 'refused' WHERE request = $1 AND state = 'ready'";
+        fixture.superuser.execute(fail, &[&letter]).await.unwrap();
+        assert!(blocker().await.unwrap().contains(&letter.to_string()));
         act(&fixture, letter, RequestAction::Withdraw).await;
         assert_eq!(claim_erasures(&fixture).await, [later]);
     })
