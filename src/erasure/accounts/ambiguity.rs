@@ -154,10 +154,8 @@ impl AccountGuard<'_> {
             target,
         } = self;
         let omission = format!("{SEVERAL_ACCOUNTS} {}", rules.table);
-        let mut accepted = workflow.accepted_omissions.iter();
-        if rules.searches.is_empty()
-            || accepted.any(|a| a.target == target && a.omission == omission)
-        {
+        let accepted = workflow.accepted_omissions_of(target);
+        if rules.searches.is_empty() || accepted.contains(&omission.as_str()) {
             return Ok(vec![None; subjects.len()]);
         }
         let is_copy = workflow.resolve_copies.iter().any(|name| name == target);
