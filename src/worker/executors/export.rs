@@ -155,12 +155,15 @@ impl ExportExecutor {
         step_loop::run(self.context.clone(), self).await;
     }
 
-    async fn check_one_account(&self, subject: Subject<'_>) -> Result<(), TargetError> {
+    async fn check_one_account(
+        &self,
+        workflow: &Workflow,
+        subject: Subject<'_>,
+    ) -> Result<(), TargetError> {
         let rules = self.signals.accounts.borrow().clone();
-        let workflow = self.workflow.borrow().clone();
         let guard = AccountGuard {
             rules: &rules,
-            workflow: &workflow,
+            workflow,
             target: &self.context.target.name,
         };
         let errors = Box::pin(guard.check(&*self.connector, &[subject])).await?;
@@ -189,8 +192,8 @@ impl ExportExecutor {
         let subject = Subject {
             identifiers: &identifiers,
         };
-        self.check_one_account(subject).await?;
         let workflow = self.workflow.borrow().clone();
+        self.check_one_account(&workflow, subject).await?;
         let accepted = workflow.accepted_omissions_of(&self.context.target.name);
         let guards = ErasureGuards {
             accepted_omissions: &accepted,
