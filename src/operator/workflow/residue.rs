@@ -21,7 +21,7 @@ use domicile_ledger::residue::ResidueReport;
 /// Stands for a copy of unknown age, which may contain any erased data.
 const UNKNOWN_AGE: Timestamp = Timestamp::UNIX_EPOCH;
 
-/// Returns a report for each local target whose store is known in all of its clusters.
+/// Returns a report for each local target whose store is missing, or known in all of its clusters.
 #[must_use]
 pub fn collect_reports(
     ctx: &Context,
@@ -37,7 +37,9 @@ pub fn collect_reports(
     let reports = local.spec.targets.iter().filter_map(|target| {
         let name = &target.postgresql.as_ref()?.store_ref.as_ref()?.name;
         let key = ObjectRef::new(name).within(&namespace);
-        let store = references.stores.get(&key)?;
+        let Some(store) = references.stores.get(&key) else {
+            return Some(assess_missing_store(&target.name, name));
+        };
         if !store.spec.is_multi_cluster() {
             return Some(assess_store(&target.name, &store));
         }
@@ -46,6 +48,19 @@ pub fn collect_reports(
         Some(assess_store(&target.name, &whole))
     });
     reports.collect()
+}
+
+/// A deleted store leaves its backups and volumes behind, and nothing reports when they are gone.
+fn assess_missing_store(target: &str, store: &str) -> ResidueReport {
+    ResidueReport {
+        target: target.to_owned(),
+        cleaned_before: None,
+        copies_since: Some(UNKNOWN_AGE),
+        cause: format!(
+            "store {store} does not exist, so its backups and volumes do not expire; restore the store, or, if you no longer need them, \
+             delete them and then remove the target or its storeRef"
+        ),
+    }
 }
 
 fn assess_store(target: &str, store: &PrivacyDataStore) -> ResidueReport {
