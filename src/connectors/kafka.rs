@@ -50,6 +50,7 @@ use domicile_erasure::credentials::CredentialsVersion;
 use domicile_erasure::export::ExportWriter;
 use domicile_requests::evidence::Evidence;
 use domicile_requests::model::Finding;
+use domicile_requests::residue::ResidueBound;
 use domicile_requests::workflow_file::{KafkaCluster, Target, TargetLogin};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -221,6 +222,10 @@ impl Connector for KafkaConnector {
         self.limits
             .with_timeout_message(self.check_target(), timeout_message)
             .boxed()
+    }
+
+    fn read_residue_bounds(&self) -> BoxFuture<'_, Result<Vec<ResidueBound>, TargetError>> {
+        self.read_topic_bound().boxed()
     }
 
     fn residue(&self) -> Option<Residue> {

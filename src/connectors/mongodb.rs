@@ -67,6 +67,7 @@ use domicile_erasure::guards::{ErasureGuards, held_data_error};
 use domicile_erasure::identifiers::check_requirements;
 use domicile_requests::evidence::{Counts, Evidence, Fact, StandbyCounts};
 use domicile_requests::model::Finding;
+use domicile_requests::residue::ResidueBound;
 use domicile_requests::workflow_file::{Target, TargetLogin};
 use domicile_shared::target_error::TargetError;
 
@@ -583,6 +584,10 @@ impl Connector for MongoDbConnector {
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         self.limits.with_timeout(self.check_target()).boxed()
+    }
+
+    fn read_residue_bounds(&self) -> BoxFuture<'_, Result<Vec<ResidueBound>, TargetError>> {
+        self.read_oplog_bound().boxed()
     }
 
     fn residue(&self) -> Option<Residue> {

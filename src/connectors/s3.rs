@@ -60,6 +60,7 @@ use domicile_erasure::export::ExportWriter;
 use domicile_erasure::guards::ErasureGuards;
 use domicile_requests::evidence::{Counts, Evidence, Fact};
 use domicile_requests::model::{Finding, Identifiers};
+use domicile_requests::residue::ResidueBound;
 use domicile_requests::workflow_file::{ObjectStore, Target, TargetLogin};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -345,6 +346,10 @@ impl Connector for S3Connector {
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         self.check_target().boxed()
+    }
+
+    fn read_residue_bounds(&self) -> BoxFuture<'_, Result<Vec<ResidueBound>, TargetError>> {
+        self.read_lifecycle_bounds().boxed()
     }
 
     fn residue(&self) -> Option<Residue> {

@@ -20,6 +20,7 @@ use crate::schema::Schema;
 use domicile_api::rights_targets::{OptOutPurpose, RulesFile};
 use domicile_requests::evidence::{Counts, Evidence, Fact};
 use domicile_requests::model::{CorrectionValues, Finding, Identifiers, Severity};
+use domicile_requests::residue::ResidueBound;
 use domicile_requests::workflow_file::{Resolution, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -246,6 +247,15 @@ pub trait Connector: Send + Sync {
     /// that problems surface before a request's deadline is at risk.
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
+    }
+
+    /// Reads the settings other than `residueDays` from which [`Self::probe`] derives its date. While
+    /// they are unchanged, no period may exceed the one that the probe used.
+    fn read_residue_bounds(&self) -> BoxFuture<'_, Result<Vec<ResidueBound>, TargetError>> {
+        match self.inner() {
+            Some(inner) => inner.read_residue_bounds(),
+            None => Box::pin(std::future::ready(Ok(Vec::new()))),
+        }
     }
 
     /// Returns how long erased bytes may remain, if the target is declared to keep copies.

@@ -80,6 +80,7 @@ use domicile_api::rights_targets::{IdentifierRequirements, OptOutPurpose, TableE
 use domicile_api::table_name;
 use domicile_requests::evidence::Evidence;
 use domicile_requests::model::{Finding, Identifiers};
+use domicile_requests::residue::ResidueBound;
 use domicile_requests::workflow_file::{Resolution, Target};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -364,6 +365,10 @@ impl Connector for MySqlConnector {
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         async { check_opt_outs(self.opt_outs.as_deref(), self.check_target().await?).await }.boxed()
+    }
+
+    fn read_residue_bounds(&self) -> BoxFuture<'_, Result<Vec<ResidueBound>, TargetError>> {
+        self.read_binlog_bound().boxed()
     }
 
     fn residue(&self) -> Option<Residue> {

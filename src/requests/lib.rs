@@ -22,6 +22,7 @@ pub mod notices;
 pub mod operations;
 pub mod outcome;
 pub mod portal;
+pub mod residue;
 pub mod resolution;
 pub mod view;
 pub mod workflow_file;

@@ -4,12 +4,15 @@
 //! The check returns findings, each a blocking problem, an omission (personal data that may escape
 //! erasure) or advice.
 
+use std::time::Duration;
+
 use super::client::{KafkaClient, TopicMetadata};
 use super::reader::idle_partitions;
 use super::topic_rule::TopicRule;
 use super::{KafkaConnector, release_client, validate_cleanup_policy};
 use domicile_erasure::connector::rule_error_to_finding;
 use domicile_requests::model::{Finding, Severity};
+use domicile_requests::residue::{ResidueBound, ResiduePlace};
 use domicile_shared::target_error::TargetError;
 
 impl KafkaConnector {
@@ -32,6 +35,31 @@ impl KafkaConnector {
         }
         release_client(&self.probe_client, client);
         Ok(findings)
+    }
+
+    /// Reads the period of the topic that keeps erased records longest.
+    pub(super) async fn read_topic_bound(&self) -> Result<Vec<ResidueBound>, TargetError> {
+        let (client, topics) = self.connect_and_validate(&self.probe_client).await?;
+        release_client(&self.probe_client, client);
+        let bounds = self.rules.iter().zip(&topics).map(|(rule, topic)| {
+            let settings = if rule.is_retention_only() {
+                "retention.ms and segment.ms"
+            } else {
+                "max.compaction.lag.ms and delete.retention.ms"
+            };
+            // As in the probe, `residueDays` stands in for a missing bound.
+            let assumed = self.residue.map(|_| topic.config.min_compaction_time());
+            ResidueBound {
+                place: ResiduePlace::Logs,
+                period: rule.removal_bound(&topic.config).or(assumed),
+                cause: format!(
+                    "Kafka topic {} keeps erased records longer than when the date was given; lower its {settings}",
+                    topic.name
+                ),
+            }
+        });
+        let longest = bounds.max_by_key(|bound| bound.period.unwrap_or(Duration::MAX));
+        Ok(Vec::from_iter(longest))
     }
 }
 

@@ -183,13 +183,10 @@ impl KafkaConnector {
         for (rule, topic) in self.rules.iter().zip(topics) {
             let config = &topic.config;
             out_of_sync = out_of_sync.max(topic.out_of_sync_replicas);
-            let removal_bound = if rule.is_retention_only() {
+            if rule.is_retention_only() {
                 expiring.push(topic.name.as_str());
-                config.retention_bound()
-            } else {
-                config.compaction_bound()
-            };
-            residue_until = residue_until.max(match removal_bound {
+            }
+            residue_until = residue_until.max(match rule.removal_bound(config) {
                 Some(duration) => from_now(duration),
                 None => {
                     let assumed = residue_or_unbounded(self.residue, &mut evidence).expires_at(now);

@@ -5,9 +5,11 @@
 //! meaning.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::topic_config::TopicConfig;
 use crate::templates::{IdentifierGuard, Template, expand_templates, spellings};
 use domicile_api::rights_targets::Topic;
 use domicile_requests::model::Identifiers;
@@ -45,6 +47,15 @@ impl TopicRule {
     /// Returns whether the topic is never searched, and its records are left to expire.
     pub fn is_retention_only(&self) -> bool {
         self.key_template.is_none()
+    }
+
+    /// Returns the longest time until Kafka removes erased records, or `None` if there is no bound.
+    pub fn removal_bound(&self, config: &TopicConfig) -> Option<Duration> {
+        if self.is_retention_only() {
+            config.retention_bound()
+        } else {
+            config.compaction_bound()
+        }
     }
 
     /// Returns a data subject's possible record keys, one for each identifier variant.

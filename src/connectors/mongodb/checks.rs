@@ -18,6 +18,7 @@ use super::{MongoDbConnector, addresses};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::rule_error_to_finding;
 use domicile_requests::model::{Finding, Severity};
+use domicile_requests::residue::{ResidueBound, ResiduePlace};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Smaller collections are quick to scan, so no index is recommended for them.
@@ -77,6 +78,26 @@ impl MongoDbConnector {
         findings.sort();
         findings.dedup();
         Ok(findings)
+    }
+
+    /// Reads how far back the oplog reaches, if there is one that the user may read.
+    pub(super) async fn read_oplog_bound(&self) -> Result<Vec<ResidueBound>, TargetError> {
+        let limits = &self.limits;
+        let client = MongoClient::open(
+            &self.credentials_dir,
+            &self.login,
+            &self.probe_client,
+            limits,
+        )
+        .await?;
+        if client.topology(limits).await?.sharded {
+            return Ok(Vec::new());
+        }
+        let bound = client.oplog_window_days(limits).await?.map(|days| {
+            let cause = format!("the oplog window has grown to {days} days; shrink the oplog with replSetResizeOplog, or wait");
+            ResidueBound::in_days(ResiduePlace::Logs, Some(days), cause)
+        });
+        Ok(Vec::from_iter(bound))
     }
 
     /// Checks one rule's collection, write privileges, fields, filter values and indexes.

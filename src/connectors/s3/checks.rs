@@ -8,12 +8,13 @@ use super::S3Connector;
 use super::bucket_config::{
     BucketReplication, find_obstacle, find_replication, noncurrent_expiration_days,
 };
-use super::probe_result::MAX_LOCK_WAIT_DAYS;
+use super::probe_result::{LIFECYCLE_DELAY_DAYS, MAX_LOCK_WAIT_DAYS};
 use domicile_buckets::{
     BucketError, BucketSettings, ObjectPath, ObjectStoreClient, ProviderTerms, Setting,
 };
 use domicile_erasure::connector::rule_error_to_finding;
 use domicile_requests::model::{Finding, Severity};
+use domicile_requests::residue::{ResidueBound, ResiduePlace};
 use domicile_shared::target_error::TargetError;
 
 impl S3Connector {
@@ -35,6 +36,38 @@ impl S3Connector {
             findings = self.check_bucket_settings(&store, &settings);
         }
         Ok(findings)
+    }
+
+    /// Reads when the lifecycle rules delete the locked versions that erasures left. Soft delete needs
+    /// no bound of its own, because an object keeps the period from the time of its deletion.
+    pub(super) async fn read_lifecycle_bounds(&self) -> Result<Vec<ResidueBound>, TargetError> {
+        let store = self.open_store(&self.probe_client).await?;
+        let settings = self.read_settings(&store, &Setting::ALL).await?;
+        let expiration_days = noncurrent_expiration_days(&settings, &self.templates);
+        // Without a rule, a target that sets residueDays removes the versions by other means.
+        if !settings.has_locks || (expiration_days.is_none() && self.residue.is_some()) {
+            return Ok(Vec::new());
+        }
+        let cause = match expiration_days {
+            Some(days) => format!(
+                "the bucket's lifecycle rules now delete noncurrent versions after {days} days; shorten that period, or wait"
+            ),
+            None => format!(
+                "no lifecycle rule deletes the locked versions of erased objects; add {}",
+                store.terms().cleanup_rule
+            ),
+        };
+        let delay = LIFECYCLE_DELAY_DAYS + settings.soft_delete_days.unwrap_or(0);
+        let after_erasure = expiration_days.map(|days| days.saturating_add(delay));
+        let after_lock = expiration_days.and(Some(delay));
+        Ok(vec![
+            ResidueBound::in_days(
+                ResiduePlace::NoncurrentVersions,
+                after_erasure,
+                cause.clone(),
+            ),
+            ResidueBound::in_days(ResiduePlace::UnlockedVersions, after_lock, cause),
+        ])
     }
 
     /// Tries each required operation on keys with a random identifier.

@@ -24,7 +24,7 @@ pub const MAX_LOCK_WAIT_DAYS: u32 = 14;
 /// Maximum delay between two probes of a locked object.
 const LOCK_RECHECK_INTERVAL: Duration = Duration::from_secs(86_400);
 /// Object stores apply lifecycle rules once a day, and not immediately.
-const LIFECYCLE_DELAY_DAYS: u32 = 2;
+pub const LIFECYCLE_DELAY_DAYS: u32 = 2;
 
 /// The bucket's properties at the time of a probe.
 pub struct BucketState {

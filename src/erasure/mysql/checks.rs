@@ -18,6 +18,7 @@ use crate::connector::rule_error_to_finding;
 use crate::polymorphic_columns::{discriminator_column, missing_filter_finding};
 use domicile_api::rights_targets::TableErasure;
 use domicile_requests::model::{Finding, Severity};
+use domicile_requests::residue::{ResidueBound, ResiduePlace};
 use domicile_shared::target_error::TargetError;
 
 /// The number of rows in which to look for an email address.
@@ -70,6 +71,23 @@ impl MySqlConnector {
         }
         findings.dedup();
         Ok(findings)
+    }
+
+    /// Reads how long the binary logs keep erased rows, if the server writes any.
+    pub(super) async fn read_binlog_bound(&self) -> Result<Vec<ResidueBound>, TargetError> {
+        let program_name = "domicile-rights-checker";
+        let mut connection = MySqlConnection::open(&self.login, &self.limits, program_name).await?;
+        let variables = connection.server_variables().await.map_err(|f| f.failure)?;
+        let binlog = connection.binlog_retention(&variables).await;
+        let binlog = binlog.map_err(|f| f.failure)?;
+        // `residueDays` implies that logs without an expiry are purged by other means.
+        let declared_days = self.residue.map(|residue| residue.days);
+        let days = binlog.residue_days().or(declared_days);
+        let bound = binlog.description().map(|description| {
+            let cause = format!("{description}; shorten the expiry of the binary logs and run FLUSH BINARY LOGS daily, or wait");
+            ResidueBound::in_days(ResiduePlace::Logs, days, cause)
+        });
+        Ok(Vec::from_iter(bound))
     }
 
     /// Reports rules that could erase rows that do not belong to the data subject.

@@ -17,7 +17,7 @@ use super::kafka::{COMPACTED_TOPIC_CONFIG, KafkaFixture, topic};
 use super::kafka_client::{KafkaTestClient, record};
 use super::suite::{
     ExportItem, TEST_LIMITS, TargetFixture, assert_absent, erase, erase_ok, export_ok, identifiers,
-    is_absent, probe, test_subject,
+    is_absent, probe, residue_hours, test_subject,
 };
 use crate::servers::{TestCa, wait_until};
 
@@ -254,6 +254,7 @@ async fn compaction_removes_erased_records_from_segment_files() {
     assert!(
         remaining_residue(presences[0].as_ref().unwrap()) <= HOUR + SignedDuration::from_secs(1)
     );
+    assert_eq!(residue_hours(&*connector).await, [Some(1)]);
     // A topic is compacted only while other producers keep writing to it.
     let elapsed = wait_until("no segment file contains the subject's data", async || {
         // Segments roll based on record timestamps.

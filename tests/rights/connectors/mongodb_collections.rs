@@ -16,7 +16,7 @@ use super::mongodb::{
 };
 use super::suite::{
     ExportItem, TargetFixture, assert_absent, erase, erase_ok, export_ok, identifiers, is_absent,
-    probe, test_subject,
+    probe, residue_hours, test_subject,
 };
 use crate::servers::{TestCa, temp_dir, wait_until};
 use crate::subnet::Subnet;
@@ -253,6 +253,7 @@ async fn check_reports_errors_omissions_and_advice() {
     assert_eq!(failure.reason, FailureReason::Refused);
     assert_eq!(fixture.dump_contents().await, before);
     // With read access to the oplog, the connector reports how far back the oplog reaches.
+    assert_eq!(residue_hours(&*read_only).await, [Some(24)]);
     assert_eq!(
         expect_absent(&*read_only, &[test_subject(2)]).await["oplogDays"],
         1

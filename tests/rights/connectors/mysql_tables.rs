@@ -9,7 +9,9 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::mysql::{MariaDbFixture, target};
 use super::postgres::{row_counts, rule};
-use super::suite::{assert_absent, erase, erase_ok, identifiers, is_absent, probe, test_subject};
+use super::suite::{
+    assert_absent, erase, erase_ok, identifiers, is_absent, probe, residue_hours, test_subject,
+};
 
 fn batch_with(name: &str, value: &str) -> [Identifiers; 1] {
     [identifiers(&[(name, value)])]
@@ -375,6 +377,7 @@ async fn residue_period_includes_binary_log_retention() {
         panic!("{presence:?}");
     };
     assert_eq!(days(residue_until), 99 + 2 * 33, "{evidence:?}");
+    assert_eq!(residue_hours(&*connector).await, [Some((99 + 2 * 33) * 24)]);
     let logs = evidence["binaryLogs"].as_str().unwrap();
     assert!(logs.contains("about every 33 days"), "{logs}");
     fixture
@@ -385,6 +388,7 @@ async fn residue_period_includes_binary_log_retention() {
     let omission = findings.iter().find(|f| f.severity == Severity::Omission);
     let object = omission.and_then(|f| f.about.as_deref());
     assert_eq!(object, Some("binary logs"), "{findings:?}");
+    assert_eq!(residue_hours(&*connector).await, [None]);
 }
 
 /// An erasure that a machine crash could still undo must be probed again later.

@@ -12,7 +12,7 @@ use rusty_s3::Method;
 use super::s3::{BUCKET, S3Fixture, first_value, target};
 use super::suite::{
     ExportItem, TargetFixture, assert_absent, erase, erase_ok, export_ok, is_absent, probe,
-    test_subject,
+    residue_hours, test_subject,
 };
 use crate::servers::wait_until;
 
@@ -187,10 +187,14 @@ async fn long_retention_requires_lifecycle_rule_or_residue_days() {
         &first_result(probe(&*with_residue_days, &subjects, &[]).await).await
     ));
 
+    assert_eq!(residue_hours(&*connector).await, [None, None]);
+    assert!(residue_hours(&*with_residue_days).await.is_empty());
+
     let rule = "<LifecycleConfiguration><Rule><ID>a</ID><Status>Enabled</Status><Filter><Prefix></Prefix></Filter>\
         <Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>\
         <NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration></Rule></LifecycleConfiguration>";
     bucket.put_subresource("", &[("lifecycle", "")], rule).await;
+    assert_eq!(residue_hours(&*connector).await, [Some(72), Some(48)]);
     match first_result(probe(&*connector, &subjects, &[]).await)
         .await
         .unwrap()

@@ -220,6 +220,15 @@ pub fn is_absent(presence: &Result<Presence, TargetError>) -> bool {
     matches!(presence, Ok(Presence::Absent { .. }))
 }
 
+/// Returns the periods of the connector's residue bounds, in whole hours.
+pub async fn residue_hours(connector: &dyn Connector) -> Vec<Option<u64>> {
+    let bounds = connector.read_residue_bounds().await.unwrap();
+    let periods = bounds.iter().map(|bound| bound.period);
+    periods
+        .map(|period| Some(period?.as_secs() / 3600))
+        .collect()
+}
+
 /// Probes the subjects and asserts that each of them is absent.
 pub async fn assert_absent(
     connector: &dyn Connector,

@@ -64,6 +64,10 @@ impl Connector for AcceptingConnector {
         self.inner.export_guarded(subject, guards, writer)
     }
 
+    fn inner(&self) -> Option<&dyn Connector> {
+        Some(&*self.inner)
+    }
+
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         self.inner.check()
     }
