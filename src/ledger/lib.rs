@@ -38,7 +38,7 @@
 //! - [`audit_log`]: reading and signing the hash-chained audit log
 //! - [`compliance_metrics`]: yearly statistics and the request register
 //! - [`key_pins`]: the keys that the clusters of a multi-cluster store have agreed on
-//! - [`residue`]: the operator's reports on the residual copies in stores
+//! - [`residue`]: reports on the residual copies in targets
 //! - `counts`, [`demand`]: counts of requests and steps; the autoscaler's inputs
 //! - [`store_load`]: the inputs of the workers' throttle
 //! - `json`: encoding of parameters and decoding of results

@@ -7,7 +7,8 @@
 //! immediately.
 //!
 //! The checker runs alongside the target's loops, which wait only for the first check. A check
-//! never queries a data subject's data.
+//! never queries a data subject's data. The checker also reports how long the target keeps erased
+//! data, which the ledger compares with the dates that it has given.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -32,6 +33,7 @@ use domicile_connectors::target_check::{TargetChecker, TargetContext, is_transie
 use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::{Ledger, LedgerError, UPDATE_BATCH_SIZE};
 use domicile_requests::model::{Finding, Severity};
+use domicile_requests::residue::{ResidueBound, ResiduePlace};
 use domicile_requests::workflow_file::{Target, Workflow};
 
 /// Approximate interval between checks. Unchanged findings are reported to the ledger again after
@@ -45,6 +47,8 @@ const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_FAILING_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval grows by [`MIN_CHECK_INTERVAL`] after each run of this many failing checks.
 const CHECKS_PER_INTERVAL_INCREASE: u32 = 60;
+/// Minimum interval between two readings of the target's residue bounds.
+const RESIDUE_READ_INTERVAL: Duration = Duration::from_secs(600);
 /// How often the credential files are checked for changes.
 const CREDENTIALS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -163,6 +167,7 @@ impl RuleChecker {
         };
         let mut reported: Option<(Vec<Finding>, BootInstant)> = None;
         let mut reschedule_pending = false;
+        let mut residue_read_at = None;
         let mut checker = TargetChecker::default();
         loop {
             let mut version = None;
@@ -221,6 +226,9 @@ impl RuleChecker {
             reschedule_pending |= update.maybe_fixed;
             if reschedule_pending {
                 reschedule_pending = !self.reschedule_failed_steps().await;
+            }
+            if is_scanned {
+                self.report_residue(&mut residue_read_at).await;
             }
             let up_to_date = !reschedule_pending && (reported.is_some() || !history.has_result);
             let delay = if up_to_date {
@@ -318,6 +326,41 @@ impl RuleChecker {
             }
         }
         false
+    }
+
+    /// Reads and reports the target's residue bounds, unless the last reading is recent. A report
+    /// that the ledger does not accept is repeated with the next check.
+    async fn report_residue(&self, read_at: &mut Option<BootInstant>) {
+        let now = BootInstant::now();
+        if read_at.is_some_and(|at| now.duration_since(at) < RESIDUE_READ_INTERVAL) {
+            return;
+        }
+        *read_at = Some(now);
+        let read = tokio::time::timeout(CHECK_TIMEOUT, self.connector.read_residue_bounds()).await;
+        let mut bounds = match read {
+            Ok(Ok(bounds)) => bounds,
+            Ok(Err(error)) => {
+                warn!(detail = %error.detail, "failed to read the target's retention settings");
+                return;
+            }
+            Err(_) => {
+                warn!("timed out reading the target's retention settings");
+                return;
+            }
+        };
+        bounds.extend(self.connector.residue().map(|residue| {
+            let cause = format!(
+                "residueDays is now {}, more than when the date was given; wait, or make the copies expire sooner and lower residueDays",
+                residue.days
+            );
+            ResidueBound::in_days(ResiduePlace::Declared, Some(residue.days), cause)
+        }));
+        let result = self
+            .ledger
+            .report_residue_bounds(&self.target, &bounds)
+            .await;
+        *read_at = (result == Ok(true)).then_some(now);
+        self.record_call_result("report", &result.map(drop));
     }
 
     /// Waits until `delay` has passed, a check is requested, or the credentials change.

@@ -340,3 +340,21 @@ async fn ends_unknown_subject_as_no_match_and_erases_table_added_late() {
         "the request is closed, but a row remains"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn worker_reports_changes_of_residue_days() {
+    let fixture = WorkerFixture::new(1, &json!([shop_target()])).await;
+    fixture.start_workers();
+    let ledger = fixture.ledger_admin().await;
+    for (revision, days) in [(2, Some(7)), (3, Some(30)), (4, None)] {
+        let mut shop = shop_target();
+        shop["residueDays"] = json!(days);
+        fixture.write_revision(revision, &json!([shop]), None);
+        wait_until(&format!("the ledger has the period {days:?}"), async || {
+            let sql = "SELECT (extract(epoch FROM period) / 86400)::integer FROM ledger.residue_check WHERE place = 'declared'";
+            let row = ledger.query_opt(sql, &[]).await.unwrap();
+            row.is_some_and(|row| row.get::<_, Option<i32>>(0) == days)
+        })
+        .await;
+    }
+}

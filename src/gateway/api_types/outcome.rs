@@ -26,7 +26,7 @@ pub struct Outcome {
     /// The data that the export lacks, as the final response lists it.
     pub omitted: Vec<String>,
     /// The time by which all residual copies of the erased data are gone. Omitted if there are none, if some have no time limit,
-    /// or if the time has passed and a store has not confirmed it.
+    /// or if the time has passed and a target may still have copies.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime, required = false)]
     pub residue_until: Option<Timestamp>,

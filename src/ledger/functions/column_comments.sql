@@ -83,8 +83,10 @@ COMMENT ON COLUMN ledger.request.confirmed_targets IS 'Null unless the request h
 COMMENT ON COLUMN ledger.request.contradicted IS 'Whether the identifiers led to different accounts. Null until a worker of version 39+ looks them up.';
 COMMENT ON COLUMN ledger.request.resolver_changed IS 'Whether the candidates come from another system than the one that resolves identities now.';
 COMMENT ON COLUMN ledger.residue_check.cleanups IS 'The times, from gone_before on, before which the store has confirmed the cleanup of its files.';
-COMMENT ON COLUMN ledger.residue_check.gone_before IS 'A whole hour. No copy remains of data that was erased before it. Null until the first cleanup.';
+COMMENT ON COLUMN ledger.residue_check.ended_at IS 'When a worker found that the target no longer has this place.';
+COMMENT ON COLUMN ledger.residue_check.gone_before IS 'A whole hour. The place has no copy of data that was erased before it. Null until that is known.';
 COMMENT ON COLUMN ledger.residue_check.last_closed_at IS 'With last_request, the last closed request whose dates were collected.';
+COMMENT ON COLUMN ledger.residue_check.period IS 'How long the place keeps erased data, as of read_at. Null for a store, or if no limit is known.';
 COMMENT ON COLUMN ledger.residue_date.erased_in IS 'An hour with erasures that gone_before has not passed. until is the earliest of their dates.';
 COMMENT ON COLUMN ledger.revision.coordinated IS 'Whether operators published the revision, instead of workers. Their numbers are not comparable.';
 COMMENT ON COLUMN ledger.service_time.target IS 'The target name, with a suffix such as /exports for operations other than erase.';

@@ -31,11 +31,13 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         WHERE s.state IN ('ready', 'leased', 'waiting')
             AND (s.queue <> ALL ((SELECT r.queues FROM retired r)::integer[]) OR s.request >= (SELECT r.since FROM retired r))
         GROUP BY 1, 2
-        -- The lookups of new holds count as one step that is not urgent, so that an empty pool starts a worker.
+        -- The lookups of new holds count as one step that is not urgent, so that an empty pool starts a worker. So does
+        -- the next reading of a target's retention settings.
         UNION ALL
         SELECT t.queue, width_bucket(d.at, (SELECT b.at FROM bucket_bounds b)), d.at, 1
         FROM ledger.target t, (SELECT now() + interval '30 days') d (at)
         WHERE 'resolve' = ANY (t.operations) AND EXISTS (SELECT FROM ledger.unresolved_holds())
+            OR t.name IN (SELECT ledger.targets_to_read_again())
         -- Only a claim resumes these deletions (export_waits.sql).
         UNION ALL
         SELECT s.queue, width_bucket(s.deadline, (SELECT b.at FROM bucket_bounds b)), s.deadline, 1

@@ -270,9 +270,7 @@ async fn query_summary(
     ))
     .await;
     // The backlog must stay readable, for example before the ledger has been migrated.
-    if !reports.is_empty()
-        && let Err(error) = Box::pin(report_residue(&session, reports)).await
-    {
+    if let Err(error) = Box::pin(report_residue(&session, reports)).await {
         let (namespace, workflow) = object_key(workflow);
         tracing::warn!(%workflow, %namespace, %error, "failed to report residual copies to the ledger");
     }

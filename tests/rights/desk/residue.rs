@@ -1,9 +1,10 @@
-//! Tests that the date by which a store's residual copies are gone is checked when it arrives.
+//! Tests that the date by which a target's residual copies are gone is checked when it arrives.
 
 use domicile::api::names::rights::Role;
 use domicile::gateway::api_types::Request;
 use domicile::ledger::LedgerError;
 use domicile::ledger::residue::{ResidueReport, report_residue};
+use domicile::requests::residue::{ResidueBound, ResiduePlace};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -59,6 +60,20 @@ async fn report(fixture: &DeskFixture, cleaned: Option<i64>, backups: Option<i64
         cause: CAUSE.to_owned(),
     };
     report_residue(&operator, &[report]).await.unwrap();
+}
+
+/// Reports these periods as a worker does, and lets the operator collect the dates.
+async fn report_bounds(fixture: &DeskFixture, days: &[(ResiduePlace, Option<u32>)]) {
+    let to_bound = |(place, days): &(_, _)| ResidueBound::in_days(*place, *days, CAUSE.to_owned());
+    let bounds: Vec<_> = days.iter().map(to_bound).collect();
+    let ledger = &fixture.ledger;
+    let db = target("db", &["here"]);
+    assert_eq!(
+        ledger.worker.report_residue_bounds(&db, &bounds).await,
+        Ok(true)
+    );
+    let operator = ledger.postgres.connect_primary("w", Role::Observer).await;
+    report_residue(&operator.unwrap(), &[]).await.unwrap();
 }
 
 async fn has_date(fixture: &DeskFixture, id: Uuid) -> bool {
@@ -154,6 +169,119 @@ async fn first_check_confirms_earlier_erasures_and_only_the_operator_reports() {
         let gateway = postgres.connect_primary("w", Role::Gateway).await.unwrap();
         let denied = LedgerError::Rejected("42501".to_owned());
         assert_eq!(report_residue(&gateway, &[]).await, Err(denied));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn date_is_withdrawn_while_a_period_is_extended() {
+    with_timeout(async {
+        for (place, longer) in [
+            (ResiduePlace::Declared, Some(30)),
+            (ResiduePlace::Logs, None),
+        ] {
+            let fixture = checked_ledger().await;
+            let kept = erase(&fixture, 40, json!({})).await;
+            report_bounds(&fixture, &[(place, Some(35))]).await;
+            erase(
+                &fixture,
+                31,
+                json!({"shards": [{"residue": "no time limit"}]}),
+            )
+            .await;
+            report_bounds(&fixture, &[(place, longer)]).await;
+            assert!(!has_task(&fixture).await, "that letter gave no date");
+
+            let due = erase(&fixture, 18, json!({})).await;
+            let not_due = erase(&fixture, 17, json!({})).await;
+            report_bounds(&fixture, &[(place, longer)]).await;
+            assert!(!has_date(&fixture, due).await);
+            assert!(has_task(&fixture).await);
+            assert!(has_date(&fixture, kept).await);
+            assert!(has_date(&fixture, not_due).await);
+
+            report_bounds(&fixture, &[(place, Some(18))]).await;
+            assert!(has_date(&fixture, due).await);
+            assert!(!has_task(&fixture).await);
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lifecycle_rule_must_outlast_the_lock_and_concerns_only_locked_versions() {
+    with_timeout(async {
+        let fixture = checked_ledger().await;
+        let report_rule = async |days: Option<u32>| {
+            let bounds = [
+                (ResiduePlace::NoncurrentVersions, days),
+                (ResiduePlace::UnlockedVersions, days.and(Some(2))),
+            ];
+            report_bounds(&fixture, &bounds).await;
+        };
+        // This reading precedes the end of the lock.
+        let bounds = [
+            (ResiduePlace::NoncurrentVersions, Some(3)),
+            (ResiduePlace::UnlockedVersions, Some(10)),
+        ];
+        report_bounds(&fixture, &bounds).await;
+        let locked = erase(&fixture, 20, json!({"lockedUntil": days_ago(4)})).await;
+        let unlocked = erase(&fixture, 19, json!({})).await;
+        report_rule(None).await;
+        assert!(!has_date(&fixture, locked).await);
+        assert!(has_date(&fixture, unlocked).await);
+        assert!(has_task(&fixture).await);
+        report_rule(Some(3)).await;
+        assert!(has_date(&fixture, locked).await);
+        assert!(!has_task(&fixture).await);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_reading_starts_a_worker_and_then_expires() {
+    with_timeout(async {
+        let fixture = checked_ledger().await;
+        let id = erase(&fixture, 18, json!({})).await;
+        report_bounds(&fixture, &[(ResiduePlace::Logs, None)]).await;
+        let superuser = &fixture.ledger.superuser;
+        for (hours, demand, stands) in [(1, 0, true), (25, 1, true), (60, 0, false)] {
+            let sql = format!(
+                "UPDATE ledger.residue_check SET period = '432 hours', read_at = now() - interval '{hours} hours' WHERE place = 'logs'"
+            );
+            superuser.batch_execute(&sql).await.unwrap();
+            let sql = "SELECT (observer.demand() ->> 'steps')::integer";
+            let steps: i32 = superuser.query_one(sql, &[]).await.unwrap().get(0);
+            assert_eq!(steps, demand, "after {hours} hours");
+            assert_eq!(has_date(&fixture, id).await, stands);
+            let page = fixture.get("/").await.text;
+            assert_eq!(page.contains("no worker has read"), !stands);
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn task_ends_without_a_date_when_the_target_loses_its_store_or_its_bound() {
+    with_timeout(async {
+        let fixture = checked_ledger().await;
+        let in_store = erase(&fixture, 20, store_probe()).await;
+        report(&fixture, None, Some(35)).await;
+        assert!(has_task(&fixture).await);
+        // The worker's target has no store.
+        report_bounds(&fixture, &[]).await;
+        assert!(!has_task(&fixture).await);
+        assert!(!has_date(&fixture, in_store).await);
+
+        let declared = erase(&fixture, 19, json!({})).await;
+        report_bounds(&fixture, &[(ResiduePlace::Declared, Some(30))]).await;
+        assert!(has_task(&fixture).await);
+        report_bounds(&fixture, &[]).await;
+        assert!(!has_task(&fixture).await);
+        assert!(!has_date(&fixture, declared).await);
+
+        report(&fixture, None, Some(35)).await;
+        assert!(has_task(&fixture).await, "the target has its store again");
     })
     .await;
 }
