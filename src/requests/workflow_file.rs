@@ -141,7 +141,7 @@ pub enum Overlap {
     Mutual,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetLocation {
     /// The addresses of the server. Any of them identifies it.
     pub hosts: BTreeSet<String>,

@@ -2,12 +2,16 @@
 //! Does no I/O.
 //!
 //! - [`locations`]: the server and the database of each target
+//! - [`recorded`]: the claims that outlive their workflow
 //! - [`registry`]: the claims of all workflows
 
 pub mod locations;
+pub mod recorded;
 pub mod registry;
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
 
 use self::locations::Locations;
 use domicile_api::RightsWorkflow;
@@ -17,10 +21,11 @@ use domicile_api::table_name;
 use domicile_requests::workflow_file::{Overlap, Workflow};
 
 /// A table, collection, index or key pattern.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dataset {
     pub name: String,
     /// The constants to which the rule is limited.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     only: BTreeMap<String, String>,
 }
 
@@ -41,19 +46,20 @@ impl Dataset {
 }
 
 /// The data that one target erases.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Claim {
     pub target: String,
-    /// Each address of the system, with its type and database.
+    /// Each address of the system, with its type and database. Empty if they are unknown.
     addresses: BTreeSet<String>,
     pub is_sql: bool,
     pub datasets: Vec<Dataset>,
 }
 
 impl Claim {
-    /// Returns `None` for a manual target, and while the target's location is unknown.
+    /// Returns `None` for a manual target.
     fn new<Store>(target: &str, system: &System<Store>, locations: &Locations) -> Option<Self> {
-        let mut location = locations.get(target)?.clone();
+        let mut location = locations.get(target).cloned().unwrap_or_default();
         let datasets: Vec<Dataset> = match system {
             System::PostgreSql { erase, .. } | System::MySql { erase, .. } => {
                 // A MySQL rule can name any database of the server.
@@ -119,6 +125,10 @@ impl Claim {
     /// Returns whether this target erases data that `dataset` of the target `other` selects too.
     #[must_use]
     pub fn erases(&self, other: &Self, dataset: &Dataset) -> bool {
+        self.has_same_system(other) && self.selects(dataset)
+    }
+
+    fn selects(&self, dataset: &Dataset) -> bool {
         let overlaps = |own: &Dataset| {
             let (a, b) = (own.name.as_str(), dataset.name.as_str());
             let is_same_place = match self.is_sql {
@@ -130,7 +140,7 @@ impl Claim {
                 && constants
                     .all(|(field, value)| dataset.only.get(field).is_none_or(|v| v == value))
         };
-        self.has_same_system(other) && self.datasets.iter().any(overlaps)
+        self.datasets.iter().any(overlaps)
     }
 }
 

@@ -11,12 +11,14 @@ use jiff::Timestamp;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
+use super::claims::recorded::RecordedClaims;
 use super::ledger_summary::LedgerState;
 use super::observe::ObservedState;
 use super::overlap;
 use super::plan::are_frontends_stopped;
 use super::step::Step;
 use crate::common::effective_policy::Problem;
+use crate::common::work_queue::ObjectKey;
 use domicile_api::conditions::reasons;
 use domicile_api::labels;
 use domicile_requests::workflow_file::{LedgerReplacement, Overlap};
@@ -39,12 +41,14 @@ pub struct LedgerRecord {
     /// The name and system identifier of a store whose ledger received data while it stood in for this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     interim: Option<(String, String)>,
-    /// The first entry of [`erased_data`] for each target. All of them might not fit in an annotation.
-    #[serde(default)]
-    erases: Vec<String>,
-    /// The entries of `erases` that the workflow gave up while it had legal holds.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    relinquished: BTreeSet<String>,
+    #[serde(default, alias = "erases")]
+    claims: RecordedClaims,
+    /// Whether `claims` include data that another workflow was already erasing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    adds_overlap: bool,
+    /// The data that the workflow gave up while it had legal holds.
+    #[serde(default, skip_serializing_if = "RecordedClaims::is_empty")]
+    relinquished: RecordedClaims,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     deleted_at: Option<Timestamp>,
     /// When the deletion completed. The workflow accepts opt-outs until then.
@@ -63,7 +67,7 @@ pub struct LedgerRecord {
 
 /// A workflow that used to erase the same data.
 struct Predecessor {
-    /// Its name and, if it was deleted, the time.
+    /// The result of [`predecessor_id`].
     id: String,
     /// When it stopped, if it was a duplicate. Only its opt-outs can then be missing.
     duplicate_until: Option<Timestamp>,
@@ -90,52 +94,48 @@ fn is_accepted(observed: &ObservedState, loss: &str) -> bool {
         .is_some_and(|value| value == loss)
 }
 
-/// Names the tables of each SQL target or, if there is none, the targets.
-fn erased_data(observed: &ObservedState) -> Vec<Vec<String>> {
-    let targets = &observed.workflow.spec.targets;
-    let tables = Vec::from_iter(targets.iter().filter_map(|target| {
-        let (postgresql, mysql) = (target.postgresql.as_ref(), target.mysql.as_ref());
-        let rules = postgresql.map(|t| &t.erase).or(mysql.map(|t| &t.erase))?;
-        let store = postgresql.and_then(|t| t.store_ref.as_ref());
-        let system = store.map_or(&target.name, |store| &store.name);
-        Some(Vec::from_iter(
-            rules.iter().map(|rule| format!("{system}/{}", rule.table)),
-        ))
-    }));
-    if tables.is_empty() {
-        return targets.iter().map(|t| vec![t.name.clone()]).collect();
-    }
-    tables
+fn own_claims(observed: &ObservedState) -> RecordedClaims {
+    RecordedClaims::new(observed.claims().desired, &observed.workflow.spec.targets)
 }
 
-/// Returns every name under which a record could list the data that this workflow erases.
-fn erased_names(observed: &ObservedState) -> Vec<String> {
-    let mut names = erased_data(observed).concat();
-    let targets = observed.workflow.spec.targets.iter();
-    names.extend(targets.map(|target| target.name.clone()));
-    names
+fn is_own_namespace(observed: &ObservedState, key: &ObjectKey) -> bool {
+    observed.workflow.metadata.namespace.as_ref() == Some(&key.0)
+}
+
+/// Returns `[NAMESPACE/]NAME[@DELETED_AT]`.
+fn predecessor_id(
+    observed: &ObservedState,
+    key: &ObjectKey,
+    deleted_at: Option<Timestamp>,
+) -> String {
+    let (namespace, name) = key;
+    let time = deleted_at.map(|at| format!("@{at}")).unwrap_or_default();
+    match is_own_namespace(observed, key) {
+        true => format!("{name}{time}"),
+        false => format!("{namespace}/{name}{time}"),
+    }
 }
 
 /// Returns the workflows that used to erase the same data, unless `record` accepts them: those that were
 /// deleted, and those that gave up the data while they had legal holds. A duplicate that left nothing
 /// behind does not count.
 fn predecessors(observed: &ObservedState, record: &LedgerRecord) -> Vec<Predecessor> {
-    let own = erased_names(observed);
-    let namespace = observed.workflow.namespace().unwrap_or_default();
+    let own = own_claims(observed);
     let others = observed.other_ledgers.iter();
     others
         .filter(|(_, other)| !(other.is_duplicate && other.left_nothing))
-        .filter_map(|(name, other)| {
-            let has_relinquished = other.relinquished.iter().any(|data| own.contains(data));
-            let is_related = has_relinquished || other.erases.iter().any(|data| own.contains(data));
+        // A URL proves no access, so naming a server must not stop another namespace's workflow.
+        .filter(|(key, other)| is_own_namespace(observed, key) || !other.adds_overlap)
+        .filter_map(|(key, other)| {
+            let overlaps =
+                |claims: &RecordedClaims| claims.overlaps(&own, is_own_namespace(observed, key));
             // Until its deletion completes, a workflow can accept more holds and opt-outs.
-            let is_running = observed
-                .neighbors
-                .contains_key(&(namespace.clone(), name.clone()));
-            let id = match other.deleted_at {
-                Some(at) if !is_running => is_related.then(|| format!("{name}@{at}")),
-                _ => has_relinquished.then(|| name.clone()),
-            }?;
+            let deleted_at = other
+                .deleted_at
+                .filter(|_| !observed.neighbors.contains_key(key));
+            let is_related =
+                overlaps(&other.relinquished) || deleted_at.is_some() && overlaps(&other.claims);
+            let id = is_related.then(|| predecessor_id(observed, key, deleted_at))?;
             Some(Predecessor {
                 id,
                 duplicate_until: other.stopped_at.filter(|_| other.is_duplicate),
@@ -158,18 +158,17 @@ fn is_duplicate(observed: &ObservedState) -> bool {
 
 fn record_erased_data(observed: &ObservedState, record: &mut LedgerRecord) {
     let has_holds = record.last_hold_at.is_some();
+    let adds_overlap = overlap::sharing(observed).overlap == Some(Overlap::Added);
     // No hold was placed for data that the workflow is not allowed to erase.
-    let is_overlap_added = || overlap::sharing(observed).overlap == Some(Overlap::Added);
-    if !observed.rules_files.unusable.is_empty() || has_holds && is_overlap_added() {
+    if !observed.rules_files.unusable.is_empty() || has_holds && adds_overlap {
         return;
     }
-    let (erased, own) = (erased_data(observed), erased_names(observed));
-    let first_entries = erased.iter().filter_map(|data| data.first().cloned());
-    let earlier = std::mem::replace(&mut record.erases, first_entries.collect());
-    record.relinquished.extend(earlier);
-    record
-        .relinquished
-        .retain(|data| has_holds && !own.contains(data));
+    let own = own_claims(observed);
+    match has_holds {
+        true => record.relinquished.relinquish(&record.claims, &own),
+        false => record.relinquished = RecordedClaims::default(),
+    }
+    (record.claims, record.adds_overlap) = (own.truncate(), adds_overlap);
 }
 
 /// Returns the record that the current ledger would have, once its store is initialized. A drill's
@@ -211,11 +210,9 @@ fn current(observed: &ObservedState) -> Option<LedgerRecord> {
         let ids = overlaps.into_iter().map(|other| other.id);
         record.accepted_overlaps.extend(ids);
     }
-    for (name, other) in &observed.other_ledgers {
-        if other
-            .deleted_at
-            .is_some_and(|at| record.accepted_overlaps.contains(&format!("{name}@{at}")))
-        {
+    for (key, other) in &observed.other_ledgers {
+        let id = predecessor_id(observed, key, other.deleted_at);
+        if other.deleted_at.is_some() && record.accepted_overlaps.contains(&id) {
             record.replaced_at = record
                 .replaced_at
                 .max(other.stopped_at.or(other.deleted_at));

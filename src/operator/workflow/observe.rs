@@ -11,6 +11,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::api::{DynamicObject, ListParams};
+use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource, ResourceExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,6 +41,7 @@ use crate::common::ownership::{LabeledObject, OwnerIdentity, Ownership};
 use crate::common::proxy_secret;
 use crate::common::reader::Reader;
 use crate::common::references::{ReferenceCaches, referenced_stores};
+use crate::common::work_queue::ObjectKey;
 use crate::coordination::CoordinationError;
 use crate::coordination::local_cluster::select_local_cluster;
 use crate::store::pod::is_pod_finished;
@@ -85,8 +87,8 @@ pub struct ObservedState {
     /// Whether the keys Secret exists without the workflow's labels, for example after a manual
     /// restore.
     pub keys_unlabeled: bool,
-    /// The ledgers of the namespace's other workflows, including deleted ones, by workflow.
-    pub other_ledgers: BTreeMap<String, LedgerRecord>,
+    /// The ledgers of the namespace's other workflows, and of the deleted workflows of all namespaces.
+    pub other_ledgers: BTreeMap<ObjectKey, LedgerRecord>,
     /// Certificates, by the name of their Secret.
     pub certificates: BTreeMap<String, CertificateInfo>,
     /// The UIDs of the workflow's Secrets, by name.
@@ -257,7 +259,7 @@ pub async fn observe(
         pods,
         ownership: assess_ownership(&workflow, &children, &own_secrets),
         children,
-        other_ledgers: find_other_ledgers(ctx, owner),
+        other_ledgers: find_other_ledgers(ctx, references, owner),
         gateway_binding: gateway_binding
             .map(|b| observe_binding(&b, Frontend::Gateway, namespace, name)),
         desk_binding: desk_binding.map(|b| observe_binding(&b, Frontend::Desk, namespace, name)),
@@ -363,23 +365,36 @@ pub(super) fn register_deployed_claims(
 }
 
 /// Reads [`ObservedState::other_ledgers`] from the keys Secrets, which outlive their workflows.
-fn find_other_ledgers(ctx: &Context, owner: Owner<'_>) -> BTreeMap<String, LedgerRecord> {
+fn find_other_ledgers(
+    ctx: &Context,
+    references: &ReferenceCaches,
+    owner: Owner<'_>,
+) -> BTreeMap<ObjectKey, LedgerRecord> {
     let cache = &ctx.caches.objects;
+    let is_deleted = |namespace: &str, name: &str| {
+        let workflow = references
+            .workflows
+            .get(&ObjectRef::new(name).within(namespace));
+        workflow.is_none_or(|workflow| workflow.metadata.deletion_timestamp.is_some())
+    };
     let owners = cache.owners("Secret", labels::WORKFLOW).into_iter();
     owners
-        .filter(|(namespace, name)| namespace == owner.namespace && name != owner.name)
-        .filter_map(|(_, name)| {
-            let secrets: Vec<Secret> = cache.list(
-                "Secret",
-                Owner {
-                    name: &name,
-                    ..owner
-                },
-            )?;
+        .filter(|(namespace, name)| match namespace == owner.namespace {
+            true => name != owner.name,
+            false => is_deleted(namespace, name),
+        })
+        .filter_map(|(namespace, name)| {
+            let other = Owner {
+                namespace: &namespace,
+                name: &name,
+                ..owner
+            };
+            let secrets: Vec<Secret> = cache.list("Secret", other)?;
             let secret = secrets
                 .iter()
                 .find(|s| s.name_any() == names::rights::keys(&name))?;
-            Some((name, keys::KeyInventory::from_secret(secret).ledger?))
+            let record = keys::KeyInventory::from_secret(secret).ledger?;
+            Some(((namespace, name), record))
         })
         .collect()
 }

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use kube::ResourceExt;
+use serde_json::{from_value, json};
 
 use super::fake_cluster::FakeCluster;
-use super::overlap::reconcile;
+use super::overlap::{reconcile, workflow_for};
 use super::{cluster_with_requests, sample_cluster, workflow_config};
 use domicile_api::conditions::{READY, reasons};
 use domicile_api::labels;
@@ -126,7 +127,8 @@ fn workflow_suspends_erasures_once_another_gives_up_held_data_or_is_deleted() {
         old.tick();
         old.settle();
         let record = old.observed.keys.clone().unwrap().ledger.unwrap();
-        renamed.observed.other_ledgers.insert("old".into(), record);
+        let key = ("ns".to_owned(), "old".to_owned());
+        renamed.observed.other_ledgers.insert(key, record);
         renamed.update_workflow(|w| {
             w.annotations_mut()
                 .insert(labels::ACCEPT_LOST_LEDGER.into(), confirmation.into());
@@ -180,19 +182,120 @@ fn workflow_suspends_erasures_once_another_gives_up_held_data_or_is_deleted() {
     assert!(!is_suspended(&mut renamed, &mut old, ""));
     assert!(workflow_config(&renamed).ledger_replacement.unwrap().at > deleted_at);
 
-    let mut unrelated = cluster_with_requests(1);
-    unrelated.update_workflow(|w| {
-        let targets = w
-            .spec
-            .targets
-            .iter_mut()
-            .filter_map(|t| t.postgresql.as_mut());
-        targets
-            .flat_map(|t| &mut t.erase)
-            .for_each(|rule| rule.table.insert_str(0, "staff_"));
-    });
+    let mut unrelated = workflow_for(("", "staff"));
     initialize_ledger_store(&mut unrelated, "1");
     assert!(!is_suspended(&mut unrelated, &mut old, ""));
+}
+
+/// Returns a workflow with a closed request. See [`workflow_for`].
+fn used_workflow(namespace: &str, target: &str, data: (&str, &str)) -> FakeCluster {
+    let mut cluster = workflow_for(data);
+    cluster.update_workflow(|w| {
+        w.metadata.namespace = Some(namespace.into());
+        w.spec.targets[0].name = target.into();
+    });
+    let locations = &mut cluster.observed.url_locations;
+    *locations = locations
+        .values()
+        .map(|l| (target.to_owned(), l.clone()))
+        .collect();
+    cluster.settle();
+    cluster.ledger.empty = false;
+    cluster.tick();
+    initialize_ledger_store(&mut cluster, "1");
+    cluster
+}
+
+#[test]
+fn rename_is_detected_by_the_data_whatever_the_targets_are_called() {
+    let [url, alias] = [
+        "postgresql://a@db.example/shop",
+        "postgresql://a@alias.example/shop",
+    ];
+    for (namespace, target, data, is_same) in [
+        ("ns", "new", (url, "customer"), true),
+        ("ns", "new", (url, "public.orders"), true),
+        ("ns", "new", (url, "staff"), false),
+        ("ns", "new", (alias, "customer"), false),
+        ("ns", "old", (alias, "customer"), true),
+        ("other", "new", (url, "customer"), true),
+        ("other", "old", (alias, "customer"), false),
+    ] {
+        let mut old = used_workflow("ns", "old", (url, "customer"));
+        old.update_workflow(|w| {
+            let rule = from_value(json!({"table": "orders", "where": {"id": "id"}}));
+            w.spec.targets[0]
+                .postgresql
+                .as_mut()
+                .unwrap()
+                .erase
+                .push(rule.unwrap());
+        });
+        let mut renamed = used_workflow(namespace, target, data);
+        let context = format!("{namespace} {target} {data:?}");
+        assert_eq!(
+            delete(&mut old, &mut renamed),
+            (is_same, is_same),
+            "{context}"
+        );
+    }
+}
+
+#[test]
+fn deleting_another_namespaces_workflow_that_added_the_overlap_changes_nothing() {
+    let url = "postgresql://a@db.example/shop";
+    let mut original = used_workflow("ns", "b", (url, "customer"));
+    let mut other = used_workflow("other", "b", (url, "staff"));
+    other.update_workflow(|w| {
+        w.spec
+            .targets
+            .clone_from(&original.observed.workflow.spec.targets)
+    });
+    reconcile([&mut original, &mut other]);
+    assert_eq!(delete(&mut other, &mut original), (false, false));
+}
+
+#[test]
+fn giving_up_a_tenant_with_holds_suspends_the_workflow_that_takes_it() {
+    let mut old = used_workflow("ns", "a", ("", "customer"));
+    let placed_at = Some(jiff::Timestamp::UNIX_EPOCH);
+    (old.ledger.last_hold_at, old.ledger.last_active_hold_at) = (placed_at, placed_at);
+    old.settle();
+    let narrowed = workflow_for(("us", "customer")).observed.workflow;
+    old.update_workflow(|w| w.spec.targets.clone_from(&narrowed.spec.targets));
+    old.settle();
+    let mut new = used_workflow("ns", "a", ("eu", "customer"));
+    let record = old.observed.keys.unwrap().ledger.unwrap();
+    new.observed
+        .other_ledgers
+        .insert(("ns".into(), "old".into()), record);
+    new.settle();
+    assert!(workflow_config(&new).suspends_erasures());
+}
+
+#[test]
+fn record_of_an_earlier_release_still_identifies_a_predecessor() {
+    for (erases, is_same) in [
+        ("main/customer", true),
+        ("sessions", true),
+        ("main/staff", false),
+    ] {
+        let mut cluster = cluster_with_requests(1);
+        let record = json!({"store": "main", "systemIdentifier": "1", "erases": [erases], "deletedAt": "2026-01-01T00:00:00Z"});
+        let key = ("ns".to_owned(), "old".to_owned());
+        cluster
+            .observed
+            .other_ledgers
+            .insert(key, from_value(record).unwrap());
+        initialize_ledger_store(&mut cluster, "1");
+        assert_eq!(
+            workflow_config(&cluster).suspends_erasures(),
+            is_same,
+            "{erases}"
+        );
+        let own = cluster.observed.keys.unwrap().ledger;
+        assert_eq!(from_value(json!(own)).ok(), own);
+    }
 }
 
 /// Returns a workflow, and a later one for the same data that has a closed request.
@@ -214,7 +317,11 @@ fn delete(deleted: &mut FakeCluster, kept: &mut FakeCluster) -> (bool, bool) {
     deleted.settle();
     assert!(deleted.observed.workflow.finalizers().is_empty());
     let record = deleted.observed.keys.clone().unwrap().ledger.unwrap();
-    kept.observed.other_ledgers.insert("gone".into(), record);
+    let key = (
+        deleted.observed.workflow.namespace().unwrap(),
+        "gone".into(),
+    );
+    kept.observed.other_ledgers.insert(key, record);
     kept.observed.neighbors.clear();
     kept.settle();
     let config = workflow_config(kept);

@@ -45,7 +45,7 @@ fn store_target(table: &str, only: Option<&str>) -> Value {
 }
 
 /// Returns a new workflow with one target. `place` is a URL or a tenant, and `data` a table or a key pattern.
-fn workflow_for((place, data): (&str, &str)) -> FakeCluster {
+pub(super) fn workflow_for((place, data): (&str, &str)) -> FakeCluster {
     let mut cluster = sample_cluster();
     let url_from = json!({"secretKeyRef": {"name": "sessions", "key": "address"}});
     let sql = json!({"urlFrom": url_from, "erase": [{"table": data, "where": {"id": "id"}}]});
