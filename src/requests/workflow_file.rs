@@ -129,6 +129,9 @@ pub struct DataSharing {
     pub locations: BTreeMap<String, TargetLocation>,
     /// The tables that other workflows erase in the database of a SQL target, by target name.
     pub neighbor_tables: BTreeMap<String, BTreeSet<String>>,
+    /// Until when a deleted duplicate, which never erased anything, accepted opt-outs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub duplicate_until: Option<Timestamp>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -183,7 +183,7 @@ impl ScanLoop {
             .filter(|_| checkpoint.progress.tables == 0)
         {
             checkpoint.progress.limitations.push(format!(
-                "the ledger lacks the erasures from before {:.0}",
+                "the ledger may lack erasures from before {:.0}",
                 replaced.at
             ));
         }

@@ -118,7 +118,8 @@ pub async fn look_up(
         as_of: snapshot.as_of,
         complete_since: snapshot
             .complete_since
-            .max(workflow.ledger_replacement.map(|r| r.at)),
+            .max(workflow.ledger_replacement.map(|r| r.at))
+            .max(workflow.sharing.duplicate_until),
         results: results.collect(),
     }))
 }

@@ -32,6 +32,9 @@ pub struct LedgerRecord {
     /// When this ledger replaced another, whose loss was accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     replaced_at: Option<Timestamp>,
+    /// When the last duplicate stopped whose opt-outs this ledger may lack.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    duplicate_until: Option<Timestamp>,
     /// When the latest active hold was placed. Released holds do not count, because they expire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     last_hold_at: Option<Timestamp>,
@@ -205,14 +208,17 @@ fn current(observed: &ObservedState) -> Option<LedgerRecord> {
         .map(|at| at.0);
     let overlaps = predecessors(observed, &record);
     let duplicate_until = overlaps.iter().filter_map(|other| other.duplicate_until);
-    record.replaced_at = record.replaced_at.max(duplicate_until.max());
+    record.duplicate_until = record.duplicate_until.max(duplicate_until.max());
     if is_accepted(observed, &join_ids(&overlaps, ",")) {
         let ids = overlaps.into_iter().map(|other| other.id);
         record.accepted_overlaps.extend(ids);
     }
     for (key, other) in &observed.other_ledgers {
         let id = predecessor_id(observed, key, other.deleted_at);
-        if other.deleted_at.is_some() && record.accepted_overlaps.contains(&id) {
+        if other.deleted_at.is_some()
+            && !other.is_duplicate
+            && record.accepted_overlaps.contains(&id)
+        {
             record.replaced_at = record
                 .replaced_at
                 .max(other.stopped_at.or(other.deleted_at));
@@ -257,6 +263,11 @@ pub fn replacement(observed: &ObservedState) -> Option<LedgerReplacement> {
         at: at.or_else(|| (!accepted).then(|| used_since(observed)))?,
         accepted,
     })
+}
+
+#[must_use]
+pub fn duplicate_until(observed: &ObservedState) -> Option<Timestamp> {
+    current(observed)?.duplicate_until
 }
 
 #[must_use]

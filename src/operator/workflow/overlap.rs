@@ -91,6 +91,7 @@ pub fn sharing(observed: &ObservedState) -> DataSharing {
         overlap: find_conflict(observed, &own).map(|conflict| conflict.overlap),
         locations: observed.locations(observed.running_config().as_ref()),
         neighbor_tables: neighbor_tables(observed, &own),
+        duplicate_until: None,
     }
 }
 

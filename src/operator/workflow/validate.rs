@@ -315,7 +315,10 @@ fn resolve_config(
                     .flat_map(|k| k.lost_days.clone())
                     .collect(),
                 ledger_replacement: super::ledger_identity::replacement(observed),
-                sharing: super::overlap::sharing(observed),
+                sharing: workflow_file::DataSharing {
+                    duplicate_until: super::ledger_identity::duplicate_until(observed),
+                    ..super::overlap::sharing(observed)
+                },
                 has_invalid_rule: observed.rules_files.has_invalid_rule,
                 second_person: spec
                     .desk

@@ -327,7 +327,7 @@ fn delete(deleted: &mut FakeCluster, kept: &mut FakeCluster) -> (bool, bool) {
     let config = workflow_config(kept);
     (
         config.suspends_erasures(),
-        config.ledger_replacement.is_some(),
+        config.ledger_replacement.is_some() || config.sharing.duplicate_until.is_some(),
     )
 }
 
@@ -350,8 +350,8 @@ fn deleting_a_duplicate_that_may_have_opt_outs_affects_only_lookups() {
         });
         let last_opt_out_at = duplicate.now;
         assert_eq!(delete(&mut duplicate, &mut original), (false, true));
-        let replacement = workflow_config(&original).ledger_replacement;
-        assert!(replacement.unwrap().at >= last_opt_out_at);
+        let duplicate_until = workflow_config(&original).sharing.duplicate_until;
+        assert!(duplicate_until >= Some(last_opt_out_at));
         let (_, reason, message) = original.condition(READY);
         assert_eq!(reason, reasons::LEDGER_REPLACED);
         assert!(
@@ -372,7 +372,9 @@ fn deleting_a_duplicate_that_may_have_opt_outs_affects_only_lookups() {
         });
         original.settle();
         assert_eq!(original.condition(READY).0, "True");
-        assert_eq!(workflow_config(&original).ledger_replacement, replacement);
+        let config = workflow_config(&original);
+        assert_eq!(config.sharing.duplicate_until, duplicate_until);
+        assert_eq!(config.ledger_replacement, None, "no erasure is missing");
     }
 }
 
