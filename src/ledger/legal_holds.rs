@@ -135,8 +135,8 @@ impl Casework {
     ) -> Result<Uuid, CaseworkError> {
         if workflow.refuses_holds() {
             return Err(CaseworkError::Conflict(
-                "another workflow erases the same data, and would ignore this hold: place the hold in the workflow that this \
-                 workflow's Ready condition names",
+                "another workflow may erase the same data, and would ignore this hold: follow the remedy in this workflow's Ready \
+                 condition, and then place the hold again",
             ));
         }
         let reference = hold.reference.trim();

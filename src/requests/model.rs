@@ -364,6 +364,9 @@ pub const PENDING_GRANT: &str = "the store's grant is pending, and takes up to a
 /// The name of the only omission that cannot be accepted. Must match `ledger.rebuild_omissions`.
 pub const CASCADE_BETWEEN_WORKFLOWS: &str = "cascade between workflows";
 
+/// The name of the omission that a worker reports until it has read a SQL target's schema.
+pub const UNCHECKED_DATA_MAP: &str = "unchecked data map";
+
 /// Returns whether the finding or failure with this `detail` resolves without a user's action.
 #[must_use]
 pub fn is_pending_grant(detail: &str) -> bool {

@@ -122,12 +122,13 @@ pub struct LedgerReplacement {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DataSharing {
-    /// Set while another workflow erases the same data, which suspends erasures.
+    /// Set while another workflow erases the same data or may do so, which suspends erasures.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overlap: Option<Overlap>,
     /// By target name. Only the operator reads them.
     pub locations: BTreeMap<String, TargetLocation>,
-    /// The tables that other workflows erase in the database of a SQL target, by target name.
+    /// The tables that other workflows erase in the database of a SQL target, by target name. Each is a
+    /// schema and a [`table_digest`].
     pub neighbor_tables: BTreeMap<String, BTreeSet<String>>,
     /// Until when a deleted duplicate, which never erased anything, accepted opt-outs.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -142,6 +143,15 @@ pub enum Overlap {
     OneSided,
     /// Both workflows are suspended.
     Mutual,
+    /// This workflow added tables, and a foreign key may link them to those of one that keeps erasing.
+    Unchecked,
+}
+
+/// Stands for an unqualified table name. A URL proves no access to a database, so a workflow learns only
+/// those tables of its neighbors that its workers find there.
+#[must_use]
+pub fn table_digest(name: &str) -> String {
+    hex::encode(&Sha256::digest(name.to_lowercase())[..8])
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -302,7 +312,7 @@ impl Workflow {
     pub fn refuses_holds(&self) -> bool {
         matches!(
             self.sharing.overlap,
-            Some(Overlap::Added | Overlap::OneSided)
+            Some(Overlap::Added | Overlap::OneSided | Overlap::Unchecked)
         )
     }
 

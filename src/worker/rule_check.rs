@@ -32,7 +32,7 @@ use domicile_connectors::late_rules::RuleDependencies;
 use domicile_connectors::target_check::{TargetChecker, TargetContext, is_transient};
 use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::{Ledger, LedgerError, UPDATE_BATCH_SIZE};
-use domicile_requests::model::{Finding, Severity};
+use domicile_requests::model::{Finding, Severity, UNCHECKED_DATA_MAP};
 use domicile_requests::residue::{ResidueBound, ResiduePlace};
 use domicile_requests::workflow_file::{Target, Workflow};
 
@@ -512,7 +512,7 @@ impl CheckHistory {
                     let detail = "the data map has not been compared with the database: see the workflow's TargetsReady condition";
                     // The scan gate stops erasures, whose steps then report the actual error.
                     let omission = Finding::new(Severity::Omission, detail);
-                    findings.push(omission.with_object("unchecked data map"));
+                    findings.push(omission.with_object(UNCHECKED_DATA_MAP));
                 }
                 (findings, false, delay)
             }

@@ -18,7 +18,7 @@ use domicile_api::RightsWorkflow;
 use domicile_api::rights_targets::System;
 use domicile_api::schema_pattern::matches_wildcards;
 use domicile_api::table_name;
-use domicile_requests::workflow_file::{Overlap, Workflow};
+use domicile_requests::workflow_file::{Overlap, Workflow, table_digest};
 
 /// A table, collection, index or key pattern.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +27,9 @@ pub struct Dataset {
     /// The constants to which the rule is limited.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     only: BTreeMap<String, String>,
+    /// Whether a SQL rule keeps its rows, so that no foreign key acts on them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    anonymizes: bool,
 }
 
 impl Dataset {
@@ -34,7 +37,15 @@ impl Dataset {
         Self {
             name: name.to_owned(),
             only: only.clone(),
+            anonymizes: false,
         }
+    }
+
+    /// Returns a table's entry in the `neighbor_tables` of another workflow.
+    #[must_use]
+    pub fn conceal(&self) -> String {
+        let (schema, table) = table_name::split(&self.name);
+        table_name::join("", &schema.unwrap_or_default(), &table_digest(&table))
     }
 
     /// Leaves out the names of the identifiers, which each workflow chooses for itself.
@@ -73,7 +84,10 @@ impl Claim {
                 };
                 let rules = erase.iter();
                 rules
-                    .map(|rule| Dataset::new(&qualify(&rule.table), &rule.only))
+                    .map(|rule| Dataset {
+                        anonymizes: !rule.clear_columns.is_empty(),
+                        ..Dataset::new(&qualify(&rule.table), &rule.only)
+                    })
                     .collect()
             }
             System::MongoDb { erase } => erase
@@ -153,6 +167,8 @@ pub struct Claims {
     pub deployed: Vec<Claim>,
     /// The overlap that `workflow.json` records.
     pub overlap: Option<Overlap>,
+    /// Whether workers have stopped erasing because a foreign key leads to another workflow's tables.
+    pub has_cascade: bool,
 }
 
 impl Claims {
@@ -184,6 +200,7 @@ impl Claims {
             desired: desired.collect(),
             deployed: deployed.unwrap_or_default(),
             overlap: running.and_then(|running| running.sharing.overlap),
+            has_cascade: false,
         }
     }
 

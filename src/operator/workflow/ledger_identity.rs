@@ -101,10 +101,6 @@ fn own_claims(observed: &ObservedState) -> RecordedClaims {
     RecordedClaims::new(observed.claims().desired, &observed.workflow.spec.targets)
 }
 
-fn is_own_namespace(observed: &ObservedState, key: &ObjectKey) -> bool {
-    observed.workflow.metadata.namespace.as_ref() == Some(&key.0)
-}
-
 /// Returns `[NAMESPACE/]NAME[@DELETED_AT]`.
 fn predecessor_id(
     observed: &ObservedState,
@@ -113,7 +109,7 @@ fn predecessor_id(
 ) -> String {
     let (namespace, name) = key;
     let time = deleted_at.map(|at| format!("@{at}")).unwrap_or_default();
-    match is_own_namespace(observed, key) {
+    match observed.is_in_namespace(&key.0) {
         true => format!("{name}{time}"),
         false => format!("{namespace}/{name}{time}"),
     }
@@ -128,10 +124,10 @@ fn predecessors(observed: &ObservedState, record: &LedgerRecord) -> Vec<Predeces
     others
         .filter(|(_, other)| !(other.is_duplicate && other.left_nothing))
         // A URL proves no access, so naming a server must not stop another namespace's workflow.
-        .filter(|(key, other)| is_own_namespace(observed, key) || !other.adds_overlap)
+        .filter(|(key, other)| observed.is_in_namespace(&key.0) || !other.adds_overlap)
         .filter_map(|(key, other)| {
             let overlaps =
-                |claims: &RecordedClaims| claims.overlaps(&own, is_own_namespace(observed, key));
+                |claims: &RecordedClaims| claims.overlaps(&own, observed.is_in_namespace(&key.0));
             // Until its deletion completes, a workflow can accept more holds and opt-outs.
             let deleted_at = other
                 .deleted_at

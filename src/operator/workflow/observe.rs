@@ -48,6 +48,7 @@ use crate::store::pod::is_pod_finished;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels, names};
 use domicile_coordination::ClusterView;
 use domicile_coordination::store_declaration::whole_store;
+use domicile_requests::model::CASCADE_BETWEEN_WORKFLOWS;
 use domicile_requests::workflow_file;
 
 /// The key of the configuration file in the workflow's ConfigMap.
@@ -546,6 +547,10 @@ impl ObservedState {
         })
     }
 
+    pub(super) fn is_in_namespace(&self, namespace: &str) -> bool {
+        self.workflow.metadata.namespace.as_deref() == Some(namespace)
+    }
+
     #[must_use]
     pub fn ledger_store(&self) -> Option<&Arc<PrivacyDataStore>> {
         self.stores.get(&self.workflow.spec.ledger_ref.name)
@@ -636,7 +641,11 @@ impl ObservedState {
     pub fn claims(&self) -> Claims {
         let running = self.running_config();
         let locations = self.locations(running.as_ref());
-        Claims::new(&self.workflow, &locations, running.as_ref())
+        let mut findings = self.ledger.summary().into_iter().flat_map(|s| &s.findings);
+        Claims {
+            has_cascade: findings.any(|(_, finding)| finding.name() == CASCADE_BETWEEN_WORKFLOWS),
+            ..Claims::new(&self.workflow, &locations, running.as_ref())
+        }
     }
 
     /// Returns the number of pods that can accept new requests (gateways and desks), ready or not.

@@ -3,17 +3,17 @@
 //!
 //! The workflow that adds an overlap receives its new rules and its suspension in the same file. It
 //! therefore never erases that data, and never acknowledges a hold that the other workflow would ignore.
+//! Only workers see foreign keys, so the same applies to new tables in a shared database until they are checked.
 
 use std::collections::{BTreeMap, BTreeSet};
-
-use kube::ResourceExt;
 
 use super::claims::{Claim, Claims, Dataset};
 use super::observe::ObservedState;
 use crate::common::effective_policy::Problem;
 use crate::common::work_queue::ObjectKey;
 use domicile_api::conditions::reasons;
-use domicile_requests::workflow_file::{DataSharing, Overlap};
+use domicile_requests::model::UNCHECKED_DATA_MAP;
+use domicile_requests::workflow_file::{DataSharing, Overlap, Target};
 
 /// An overlap with another workflow, and an example of the data.
 struct Conflict<'a> {
@@ -60,19 +60,72 @@ fn find_conflict<'a>(observed: &'a ObservedState, own: &'a Claims) -> Option<Con
     conflicts.min_by_key(|conflict| match conflict.overlap {
         Overlap::OneSided => 0,
         Overlap::Mutual => 1,
-        Overlap::Added => 2,
+        Overlap::Added | Overlap::Unchecked => 2,
     })
 }
 
-/// A URL proves no access to a database, so the table names of other namespaces are not disclosed.
-fn neighbor_tables(observed: &ObservedState, own: &Claims) -> BTreeMap<String, BTreeSet<String>> {
-    let namespace = observed.workflow.namespace().unwrap_or_default();
+/// Returns whether the spec has a new rule for a database that another workflow uses.
+fn adds_tables(observed: &ObservedState, own: &Claims) -> bool {
+    own.desired.iter().any(|claim| {
+        let mut others = observed.neighbors.values().flat_map(|other| other.all());
+        let established = own
+            .established()
+            .iter()
+            .filter(|c| c.has_same_system(claim));
+        let earlier = Vec::from_iter(established.flat_map(|c| &c.datasets));
+        claim.is_sql
+            && others.any(|other| other.has_same_system(claim))
+            && claim.datasets.iter().any(|table| !earlier.contains(&table))
+    })
+}
+
+/// Returns what the deployed rules wait for, if they are [`Overlap::Unchecked`].
+#[must_use]
+pub fn pending_check(observed: &ObservedState) -> Option<&'static str> {
+    let running = observed.running_config()?;
+    if running.sharing.overlap != Some(Overlap::Unchecked) {
+        return None;
+    }
+    let is_unchecked = |target: &Target| {
+        observed.ledger.summary().is_none_or(|summary| {
+            let mut findings = summary.findings.iter();
+            summary.checked_rules.get(&target.name) != Some(&target.rules_digest())
+                || findings.any(|(name, f)| *name == target.name && f.name() == UNCHECKED_DATA_MAP)
+        })
+    };
+    let is_shared = |target: &&Target| running.sharing.neighbor_tables.contains_key(&target.name);
+    if running.targets.iter().filter(is_shared).any(is_unchecked) {
+        return Some(
+            "erasures and new legal holds wait until a worker has checked the new rules for foreign keys to the tables of other \
+             workflows. If this persists, see the TargetsReady condition",
+        );
+    }
+    // The workflow of another namespace never stops for this one.
+    let neighbors = &observed.neighbors;
+    let is_mutual = neighbors.keys().all(|key| observed.is_in_namespace(&key.0))
+        && neighbors.values().any(|other| other.has_cascade);
+    (observed.claims().has_cascade && !is_mutual).then_some(
+        "erasures and new legal holds wait, because a foreign key links the tables of this workflow to those of another one that \
+         keeps erasing. The TargetsReady condition has the remedy",
+    )
+}
+
+/// A URL proves no access to a database, so the claims of other namespaces can stop only new rules.
+fn neighbor_tables(
+    observed: &ObservedState,
+    own: &Claims,
+    has_new_rules: bool,
+) -> BTreeMap<String, BTreeSet<String>> {
     let mut tables = BTreeMap::<String, BTreeSet<String>>::new();
-    let neighbors = observed.neighbors.iter();
-    for (_, neighbor) in neighbors.filter(|(key, _)| key.0 == namespace) {
-        for other in neighbor.established().iter().filter(|claim| claim.is_sql) {
+    for (key, neighbor) in &observed.neighbors {
+        let others = match has_new_rules {
+            true => Vec::from_iter(neighbor.all()),
+            false if observed.is_in_namespace(&key.0) => Vec::from_iter(neighbor.established()),
+            false => continue,
+        };
+        for other in others.into_iter().filter(|claim| claim.is_sql) {
             for claim in own.desired.iter().filter(|c| c.has_same_system(other)) {
-                let names = other.datasets.iter().map(|dataset| dataset.name.clone());
+                let names = other.datasets.iter().map(Dataset::conceal);
                 tables
                     .entry(claim.target.clone())
                     .or_default()
@@ -83,16 +136,31 @@ fn neighbor_tables(observed: &ObservedState, own: &Claims) -> BTreeMap<String, B
     tables
 }
 
-/// Returns what gateways and workers must know.
+fn describe(observed: &ObservedState, own: &Claims, adds_tables: bool) -> DataSharing {
+    let has_new_rules = adds_tables || pending_check(observed).is_some();
+    let neighbor_tables = neighbor_tables(observed, own, has_new_rules);
+    let unchecked = (has_new_rules && !neighbor_tables.is_empty()).then_some(Overlap::Unchecked);
+    DataSharing {
+        overlap: find_conflict(observed, own)
+            .map(|conflict| conflict.overlap)
+            .or(unchecked),
+        locations: observed.locations(observed.running_config().as_ref()),
+        neighbor_tables,
+        duplicate_until: None,
+    }
+}
+
+/// Returns what gateways and workers must know when they receive the rules of the spec.
 #[must_use]
 pub fn sharing(observed: &ObservedState) -> DataSharing {
     let own = observed.claims();
-    DataSharing {
-        overlap: find_conflict(observed, &own).map(|conflict| conflict.overlap),
-        locations: observed.locations(observed.running_config().as_ref()),
-        neighbor_tables: neighbor_tables(observed, &own),
-        duplicate_until: None,
-    }
+    describe(observed, &own, adds_tables(observed, &own))
+}
+
+/// Like [`sharing`], if they keep the deployed rules.
+#[must_use]
+pub fn deployed_sharing(observed: &ObservedState) -> DataSharing {
+    describe(observed, &observed.claims(), false)
 }
 
 #[must_use]
@@ -105,8 +173,8 @@ pub fn problem(observed: &ObservedState) -> Option<Problem> {
         dataset,
     } = find_conflict(observed, &own)?;
     let remedy = match overlap {
-        Overlap::Added => {
-            "New holds are refused too. Remove the shared data from one of the workflows, or delete one of them"
+        Overlap::Added | Overlap::Unchecked => {
+            "Place new holds in that workflow. Remove the shared data from one of the workflows, or delete one of them"
         }
         Overlap::OneSided | Overlap::Mutual => {
             "Choose the workflow to keep, and place the other one's holds in it. Then remove the shared data from the other \

@@ -198,6 +198,9 @@ fn plan_phases(
     if observed.keys.is_some() {
         steps.extend(ledger_identity::plan_record(observed, None));
     }
+    findings
+        .waiting_for
+        .extend(overlap::pending_check(observed).map(str::to_owned));
     problems.extend(overlap::problem(observed));
     problems.extend(ledger_identity::problem(observed));
     // Last, so that a failover of the store does not hold up the other steps.

@@ -91,11 +91,13 @@ async fn foreign_key_between_the_tables_of_two_workflows_blocks_erasures() {
         CREATE TABLE ticket (id int PRIMARY KEY, user_id int REFERENCES users (id) ON DELETE CASCADE,
             staff_id int REFERENCES staff (id) ON DELETE SET NULL)";
     for fixture in SqlFixture::both(schema).await {
-        for (own, other, is_blocked) in [
-            ("users", "ticket", true),
-            ("ticket", "users", true),
-            ("users", "staff", true),
-            ("users", "vendor", false),
+        for (own, prefix, other, is_blocked) in [
+            ("users", "", "ticket", true),
+            ("ticket", "", "users", true),
+            ("ticket", "*.", "users", true),
+            ("ticket", "elsewhere.", "users", false),
+            ("users", "", "staff", true),
+            ("users", "", "vendor", false),
         ] {
             let (target, _) =
                 fixture.target(&format!("erase: [{{table: {own}, where: {{id: userId}}}}]"));
@@ -105,7 +107,8 @@ async fn foreign_key_between_the_tables_of_two_workflows_blocks_erasures() {
                 all_targets: &[],
             };
             let mut checker = TargetChecker::default();
-            checker.neighbor_tables.insert(other.to_owned());
+            let digest = domicile::requests::workflow_file::table_digest(other);
+            checker.neighbor_tables.insert(format!("{prefix}{digest}"));
             let connector = fixture.connector(&target);
             let findings = checker.check(&*connector, context, None).await.unwrap();
             let finding = findings

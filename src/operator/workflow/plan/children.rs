@@ -127,7 +127,7 @@ pub(super) fn ensure_children(
 fn keep_running_config(observed: &ObservedState) -> Option<String> {
     let updated = observed.running_config().and_then(|running| {
         let mut config = running.clone();
-        let sharing = overlap::sharing(observed);
+        let sharing = overlap::deployed_sharing(observed);
         config.sharing.overlap = sharing.overlap;
         config.sharing.neighbor_tables = sharing.neighbor_tables;
         config.has_invalid_rule |=

@@ -9,7 +9,8 @@ use super::super::claims::registry::ClaimRegistry;
 use super::fake_cluster::FakeCluster;
 use super::{sample_cluster, settled_cluster, workflow_config};
 use domicile_api::conditions::{READY, reasons};
-use domicile_requests::workflow_file::Overlap;
+use domicile_requests::model::{CASCADE_BETWEEN_WORKFLOWS, Finding, Severity, UNCHECKED_DATA_MAP};
+use domicile_requests::workflow_file::{Overlap, table_digest};
 
 /// Reconciles the workflows in turn, as `w0`, `w1` and so on, and returns their overlaps.
 pub(super) fn reconcile<const N: usize>(
@@ -147,7 +148,51 @@ fn workflow_in_another_namespace_overlaps_but_learns_no_table_names() {
             .metadata
             .namespace = Some("other".into());
         assert_eq!(reconcile([&mut first, &mut second]), [None, expected]);
-        assert!(workflow_config(&second).sharing.neighbor_tables.is_empty());
+        assert!(
+            !json!(workflow_config(&second).sharing)
+                .to_string()
+                .contains("orders")
+        );
+        assert!(workflow_config(&first).sharing.neighbor_tables.is_empty());
+    }
+}
+
+fn report_omission(cluster: &mut FakeCluster, name: Option<&str>) {
+    let target = &cluster.observed.workflow.spec.targets[0].name;
+    let finding = name.map(|name| Finding::new(Severity::Omission, "").with_object(name));
+    cluster.ledger.findings = finding.map(|f| (target.clone(), f)).into_iter().collect();
+    cluster.tick();
+}
+
+#[test]
+fn new_tables_in_a_shared_database_get_no_holds_while_a_cascade_could_ignore_them() {
+    let waiting = [None, Some(Overlap::Unchecked)];
+    for namespace in ["ns", "other"] {
+        let mut older = settled_cluster();
+        let mut newer = workflow_for(("postgresql://a@main-rw.ns.svc/app", "ticket"));
+        newer.update_workflow(|w| w.metadata.namespace = Some(namespace.into()));
+        newer.checks_rules = false;
+        assert_eq!(reconcile([&mut older, &mut newer]), waiting);
+        let config = workflow_config(&newer);
+        assert!(config.refuses_holds());
+        assert!(
+            config.sharing.neighbor_tables["b"]
+                .contains(&format!("public.{}", table_digest("customer")))
+        );
+        assert!(newer.condition(READY).2.contains("new legal holds wait"));
+
+        newer.checks_rules = true;
+        for omission in [UNCHECKED_DATA_MAP, CASCADE_BETWEEN_WORKFLOWS] {
+            report_omission(&mut newer, Some(omission));
+            assert_eq!(reconcile([&mut older, &mut newer]), waiting, "{omission}");
+        }
+
+        report_omission(&mut older, Some(CASCADE_BETWEEN_WORKFLOWS));
+        let [_, overlap] = reconcile([&mut older, &mut newer]);
+        assert_eq!(overlap.is_none(), namespace == "ns");
+
+        report_omission(&mut newer, None);
+        assert_eq!(reconcile([&mut older, &mut newer]), [None, None]);
     }
 }
 
@@ -157,7 +202,7 @@ fn edit_that_adds_an_overlap_suspends_only_the_edited_workflow_until_it_is_rever
     assert_eq!(reconcile([&mut older, &mut newer]), [None, None]);
     assert_eq!(
         json!(workflow_config(&older).sharing.neighbor_tables),
-        json!({"a": ["public.customer"]})
+        json!({"a": [format!("public.{}", table_digest("customer"))]})
     );
     for (table, expected) in [("customer", Some(Overlap::Added)), ("staff", None)] {
         set_targets(&mut older, json!([store_target(table, None)]));
