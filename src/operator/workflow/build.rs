@@ -115,6 +115,13 @@ pub fn selector(workflow: &str, component: &str, region: Option<&str>) -> Value 
     json!(match_labels)
 }
 
+/// Returns the ConfigMap with `workflow.json`.
+#[must_use]
+pub fn config_map(workflow: &RightsWorkflow, config: &str) -> Value {
+    let name = names::config(&workflow.name_any());
+    json!({ "metadata": workflow_metadata(workflow, &name, None), "data": { CONFIG_KEY: config } })
+}
+
 /// Returns all desired child objects, in creation order.
 #[must_use]
 pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
@@ -205,10 +212,7 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
         }
     }
     if let Some(config) = &input.config {
-        objects.push((
-            ChildKind::ConfigMap,
-            json!({ "metadata": workflow_metadata(workflow, &names::config(&name), None), "data": { CONFIG_KEY: config } }),
-        ));
+        objects.push((ChildKind::ConfigMap, config_map(workflow, config)));
         if !input.validated.gateway_regions.is_empty() {
             objects.push((
                 ChildKind::Deployment,

@@ -42,7 +42,7 @@ use crate::common::metadata::is_paused;
 use crate::common::settings::Settings;
 use access::{ensure_bindings, ensure_store_access};
 use certificates::ensure_certificates;
-use children::{ChildOptions, ensure_children};
+use children::{ChildOptions, ensure_children, plan_suspension};
 pub(super) use deletion::are_frontends_stopped;
 use deletion::{can_finalize, finalization_steps, is_blocked, is_draining};
 use domicile_api::conditions::reasons;
@@ -102,12 +102,17 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
 /// Plans everything except the finalization and the ownership of the workflow's objects.
 fn plan_objects(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Plan {
     if is_paused(&*observed.workflow) {
-        let message = format!(
+        let pause = format!(
             "reconciliation is paused while the annotation {} is \"true\"",
             labels::PAUSE_RECONCILIATION
         );
+        let suspension = overlap::problem(observed).or_else(|| ledger_identity::problem(observed));
+        let message = match suspension {
+            Some(problem) => format!("{pause}; {}", problem.message),
+            None => pause,
+        };
         // Gateways keep accepting requests during a pause, and need a new key every day.
-        let mut steps = plan_renewals(observed, now);
+        let mut steps = plan_upkeep(observed, now);
         // The administrator may be restoring a backup, so do not destroy keys during the pause.
         steps.retain(|step| !matches!(step, Step::DestroyDailyKeys { .. }));
         let draft = assess::on_hold(observed, reasons::PAUSED, &message, false);
@@ -119,7 +124,7 @@ fn plan_objects(observed: &ObservedState, settings: &Settings, now: Timestamp) -
             // A briefly missing policy (renamed or re-applied) must not take anything down, and the
             // running pods still need a new key every day.
             let plan = Plan {
-                steps: plan_renewals(observed, now),
+                steps: plan_upkeep(observed, now),
                 draft: assess::stalled(observed, &[problem]),
             };
             enforce_namespace_policy(plan, observed, settings, now)
@@ -239,10 +244,10 @@ fn describe_required_object(step: &Step) -> Option<String> {
     }
 }
 
-/// Plans only the renewal of keys and certificates. A workflow without keys accepts no requests
-/// yet, so it needs no renewal.
-fn plan_renewals(observed: &ObservedState, now: Timestamp) -> Vec<Step> {
-    let mut steps = Vec::new();
+/// Plans only what running pods need: the protection of legal holds, and the renewal of keys and
+/// certificates. A workflow without keys accepts no requests yet, so it needs no renewal.
+fn plan_upkeep(observed: &ObservedState, now: Timestamp) -> Vec<Step> {
+    let mut steps = Vec::from_iter(plan_suspension(observed));
     if observed.keys.is_some() {
         // The status already reports why the workflow is on hold.
         let _ = shared_keys::plan_request_keys(observed, now, &mut steps);
@@ -256,6 +261,7 @@ fn plan_renewals(observed: &ObservedState, now: Timestamp) -> Vec<Step> {
         if observed.cookie_keys.is_some() {
             steps.extend(desk::plan_cookie_keys(observed, now));
         }
+        steps.extend(ledger_identity::plan_record(observed, None));
     }
     steps
 }

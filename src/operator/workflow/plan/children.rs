@@ -19,7 +19,7 @@ use crate::workflow::observe::ObservedState;
 use crate::workflow::rule_checks::has_empty_field;
 use crate::workflow::step::{ObjectKind, Step};
 use crate::workflow::validate::ValidatedSpec;
-use crate::workflow::{desk, overlap, portal};
+use crate::workflow::{desk, ledger_identity, overlap, portal};
 use domicile_api::labels;
 use domicile_api::names::rights as names;
 
@@ -65,7 +65,8 @@ pub(super) fn ensure_children(
     };
     let config = match &validated.config {
         Some(config) => config.to_json().ok(),
-        None => keep_running_config(observed),
+        None => update_running_config(observed)
+            .or_else(|| observed.running_config_text().map(str::to_owned)),
     };
     let (ledger, mut local) = (observed.ledger_store(), observed.locality().local_part());
     if desk::issuer_problem(workflow, settings).is_some()
@@ -122,19 +123,31 @@ pub(super) fn ensure_children(
     }
 }
 
-/// Returns the configuration for a spec that cannot be resolved: the existing one, with the current reasons
-/// to suspend its erasures.
-fn keep_running_config(observed: &ObservedState) -> Option<String> {
-    let updated = observed.running_config().and_then(|running| {
-        let mut config = running.clone();
-        let sharing = overlap::deployed_sharing(observed);
-        config.sharing.overlap = sharing.overlap;
-        config.sharing.neighbor_tables = sharing.neighbor_tables;
-        config.has_invalid_rule |=
-            observed.rules_files.has_invalid_rule || has_empty_field(&observed.workflow);
-        (config != running).then(|| config.to_json().ok())?
-    });
-    updated.or_else(|| observed.running_config_text().map(str::to_owned))
+/// Returns the existing configuration with the current reasons to suspend its erasures, if these have changed.
+fn update_running_config(observed: &ObservedState) -> Option<String> {
+    let running = observed.running_config()?;
+    let mut config = running.clone();
+    let sharing = overlap::deployed_sharing(observed);
+    config.sharing.overlap = sharing.overlap;
+    config.sharing.neighbor_tables = sharing.neighbor_tables;
+    // These are unknown while the ledger's store is missing.
+    config.sharing.duplicate_until =
+        ledger_identity::duplicate_until(observed).or(running.sharing.duplicate_until);
+    config.ledger_replacement =
+        ledger_identity::replacement(observed).or(running.ledger_replacement);
+    config.has_invalid_rule |=
+        observed.rules_files.has_invalid_rule || has_empty_field(&observed.workflow);
+    (config != running).then(|| config.to_json().ok())?
+}
+
+/// Returns the step that suspends or resumes the erasures of a workflow whose objects are otherwise left
+/// alone. Its pods reload the file without a rollout.
+pub(super) fn plan_suspension(observed: &ObservedState) -> Option<Step> {
+    let kind = ChildKind::ConfigMap;
+    let config_map = build::config_map(&observed.workflow, &update_running_config(observed)?);
+    let mut desired = manifests::to_hashed_object(&kind.resource(), config_map);
+    desired.metadata.uid = observed.children.get(&(kind, desired.name_any()))?.uid();
+    Some(Step::Update(kind, Box::new(desired)))
 }
 
 fn plan_proxy_secret(observed: &ObservedState, settings: &Settings) -> Option<Step> {

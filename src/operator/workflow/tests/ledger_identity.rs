@@ -6,7 +6,7 @@ use kube::ResourceExt;
 use serde_json::{from_value, json};
 
 use super::fake_cluster::FakeCluster;
-use super::overlap::{reconcile, workflow_for};
+use super::overlap::{pause, reconcile, workflow_for};
 use super::{cluster_with_requests, sample_cluster, workflow_config};
 use domicile_api::conditions::{READY, reasons};
 use domicile_api::labels;
@@ -42,6 +42,22 @@ fn another_ledger_suspends_erasures_until_the_loss_is_accepted() {
             cluster.condition(READY).1 == reasons::LEDGER_REPLACED,
             !expected
         );
+    }
+}
+
+#[test]
+fn another_ledger_suspends_a_paused_or_invalid_workflow_too() {
+    let changes: [fn(&mut FakeCluster); 3] = [
+        pause,
+        |cluster| cluster.observed.policy = None,
+        |cluster| cluster.update_workflow(|w| w.spec.targets[1].region = Some("eu-central".into())),
+    ];
+    for change in changes {
+        let mut cluster = cluster_with_requests(1);
+        initialize_ledger_store(&mut cluster, "1");
+        change(&mut cluster);
+        initialize_ledger_store(&mut cluster, "2");
+        assert!(workflow_config(&cluster).suspends_erasures());
     }
 }
 
@@ -249,7 +265,7 @@ fn deleting_another_namespaces_workflow_that_added_the_overlap_changes_nothing()
     other.update_workflow(|w| {
         w.spec
             .targets
-            .clone_from(&original.observed.workflow.spec.targets)
+            .clone_from(&original.observed.workflow.spec.targets);
     });
     reconcile([&mut original, &mut other]);
     assert_eq!(delete(&mut other, &mut original), (false, false));

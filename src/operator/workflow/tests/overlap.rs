@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kube::ResourceExt;
 use serde_json::{Value, from_value, json};
 
 use super::super::claims::locations::parse_url;
@@ -9,6 +10,7 @@ use super::super::claims::registry::ClaimRegistry;
 use super::fake_cluster::FakeCluster;
 use super::{sample_cluster, settled_cluster, workflow_config};
 use domicile_api::conditions::{READY, reasons};
+use domicile_api::labels;
 use domicile_requests::model::{CASCADE_BETWEEN_WORKFLOWS, Finding, Severity, UNCHECKED_DATA_MAP};
 use domicile_requests::workflow_file::{Overlap, table_digest};
 
@@ -228,15 +230,48 @@ fn new_url_adds_an_overlap_like_a_new_rule() {
     );
 }
 
+pub(super) fn pause(cluster: &mut FakeCluster) {
+    cluster.update_workflow(|w| {
+        w.annotations_mut()
+            .insert(labels::PAUSE_RECONCILIATION.into(), "true".into());
+    });
+}
+
+#[test]
+fn paused_workflow_is_suspended_while_its_url_leads_to_the_data_of_another() {
+    let [eu, us] = ["postgresql://a@eu/shop", "postgresql://a@us/shop"];
+    let [mut paused, mut other] = [(eu, "customer"), (us, "customer")].map(workflow_for);
+    reconcile([&mut paused, &mut other]);
+    pause(&mut paused);
+    let urls = [&other, &paused].map(|cluster| cluster.observed.url_locations.clone());
+    for (url, expected) in urls.into_iter().zip([Some(Overlap::Added), None]) {
+        paused.observed.url_locations = url;
+        assert_eq!(reconcile([&mut paused, &mut other]), [expected, None]);
+        let (_, reason, message) = paused.condition(READY);
+        assert_eq!(reason, reasons::PAUSED);
+        assert_eq!(message.contains("suspended"), expected.is_some());
+    }
+}
+
 #[test]
 fn workflows_that_already_overlap_both_stop_even_if_one_is_invalid() {
     let (mut first, mut second) = (settled_cluster(), settled_cluster());
+    first.observed.neighbors.insert(
+        ("ns".into(), "second".into()),
+        Arc::new(second.observed.claims()),
+    );
+    first.settle();
+    assert_eq!(
+        workflow_config(&first).sharing.overlap,
+        Some(Overlap::OneSided)
+    );
+    assert!(workflow_config(&first).refuses_holds());
+
     let policy = second.observed.policy.take();
     assert_eq!(
         reconcile([&mut first, &mut second]),
-        [Some(Overlap::OneSided), None]
+        [Some(Overlap::Mutual); 2]
     );
-    assert!(workflow_config(&first).refuses_holds());
 
     second.observed.policy = policy;
     second.update_workflow(|workflow| workflow.spec.targets[1].region = Some("eu-central".into()));
