@@ -8,12 +8,11 @@ use std::collections::BTreeSet;
 
 use domicile_api::rights_targets::{Resolution, TableErasure};
 use domicile_requests::evidence::{Evidence, Fact, FactKind};
+use domicile_requests::identifier_scheme::is_id_name;
 use domicile_requests::identifier_variants::trim;
 use domicile_requests::model::Identifiers;
 use domicile_requests::resolution::MAX_ACCOUNTS;
 use serde_json::json;
-
-use crate::polymorphic_columns::normalize_name;
 
 /// Starts the name of a key, which the table and the column follow as a JSON array.
 const KEY_PREFIX: &str = "(key) ";
@@ -38,7 +37,7 @@ pub fn keyed_rules(
 ) -> Vec<KeyedRule> {
     let rules = || rules.iter().zip(primary_keys);
     let ids = rules().flat_map(|(rule, key)| {
-        let is_id = move |column: &String| key.contains(column) || is_id_column(column);
+        let is_id = move |column: &String| key.contains(column) || is_id_name(column);
         rule.columns
             .iter()
             .filter(move |(column, _)| is_id(column))
@@ -56,12 +55,6 @@ pub fn keyed_rules(
         })
     });
     keyed.collect()
-}
-
-/// Returns whether a column's name suggests a value that never changes.
-#[must_use]
-pub fn is_id_column(column: &str) -> bool {
-    normalize_name(column).ends_with("id")
 }
 
 /// Returns the identifier name for the values of a table's primary key.

@@ -14,6 +14,13 @@ use crate::identifier_variants::{
 use crate::model::Identifiers;
 use crate::workflow_file::{Resolution, System, Workflow};
 
+/// Returns whether the name of a column or an identifier suggests a value that never changes.
+#[must_use]
+pub fn is_id_name(name: &str) -> bool {
+    let name = name.trim_end_matches(['_', '-', ' ']);
+    name.to_lowercase().ends_with("id")
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct IdentifierScheme {
     /// The current name of each renamed identifier, by its former name.

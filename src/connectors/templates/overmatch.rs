@@ -9,8 +9,8 @@ use uuid::Uuid;
 use super::{Segment, Template, separator_error};
 use crate::{Connector, ExportWriter, Subject, SubjectResults, TargetError, merge_results};
 use domicile_erasure::guards::ErasureGuards;
-use domicile_erasure::row_keys::is_id_column;
 use domicile_requests::evidence::Evidence;
+use domicile_requests::identifier_scheme::is_id_name;
 use domicile_requests::identifier_variants::{is_email_address, trim};
 use domicile_requests::model::{Finding, Severity};
 
@@ -48,7 +48,7 @@ impl OpenPlaceholder {
     /// Returns whether a number implies that no other value extends it. The login `12` does not,
     /// because `12.monkeys` can be one too.
     fn delimits_numbers(&self) -> bool {
-        !is_digits(&self.delimiter) && (is_id_column(&self.name) || !self.is_delimiter_common())
+        !is_digits(&self.delimiter) && (is_id_name(&self.name) || !self.is_delimiter_common())
     }
 
     /// Returns whether the form of `value` rules out a longer identifier that contains it.

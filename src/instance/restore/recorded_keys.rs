@@ -13,7 +13,7 @@ use domicile_backup::erasure_journal::ErasureJournalEntry;
 use domicile_erasure::Connector;
 use domicile_erasure::account_search::AccountTable;
 use domicile_erasure::resolution::lookup_rules;
-use domicile_erasure::row_keys::is_id_column;
+use domicile_requests::identifier_scheme::is_id_name;
 use domicile_requests::model::Identifiers;
 use domicile_requests::resolution::{AccountSearch, FoundAccounts, account_key};
 
@@ -130,7 +130,7 @@ impl RecordedKeys {
         let ids = rules
             .iter()
             .flat_map(|rule| &rule.columns)
-            .filter(|(column, _)| is_id_column(column));
+            .filter(|(column, _)| is_id_name(column));
         let accounts = self.0.iter().filter(|table| table.has_accounts(tables));
         let traced =
             accounts.flat_map(|table| table.by_address.columns.iter().chain(&table.by_key.columns));

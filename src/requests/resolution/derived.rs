@@ -7,6 +7,7 @@ use domicile_api::rights_targets::{System, TableErasure};
 use domicile_api::schema_pattern::SchemaPattern;
 use serde::{Deserialize, Serialize};
 
+use crate::identifier_scheme::is_id_name;
 use crate::workflow_file::Target;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,12 +38,16 @@ impl DerivedLookup {
                 .filter(|rule| SchemaPattern::split(&rule.table).is_none())
                 .collect();
             let conditions = rules.iter().flat_map(|rule| &rule.columns);
-            ids.extend(conditions.filter(|(c, _)| is_id(c)).map(|(_, name)| name));
+            ids.extend(
+                conditions
+                    .filter(|(c, _)| is_id_name(c))
+                    .map(|(_, name)| name),
+            );
             if !rules.is_empty() {
                 searched.push((name, rules));
             }
         }
-        addresses.retain(|name| !is_id(name) && !ids.contains(name));
+        addresses.retain(|name| !is_id_name(name) && !ids.contains(name));
         // Of two IDs for one table, such as a number and a UUID, each must confirm the other.
         for (_, rules) in &searched {
             for by_id in rules.iter().filter(|rule| has_id_column(rule)) {
@@ -73,10 +78,6 @@ impl DerivedLookup {
     pub fn for_targets(targets: &[Target]) -> Option<Self> {
         Self::new(targets.iter().map(|t| (t.name.as_str(), &t.system)))
     }
-}
-
-fn is_id(name: &str) -> bool {
-    name.to_lowercase().ends_with("id")
 }
 
 /// Returns whether a rule searches by its table's own ID: `id`, or `customer_id` in `customers`.
