@@ -40,16 +40,16 @@ use tokio::sync::Mutex;
 use self::connection::NatsConnection;
 use self::jetstream::EraseCounts;
 use self::stream::{ResidueState, StreamInfo};
-use self::subjects::{SubjectFilters, SubjectTemplates, matches};
+use self::subjects::{SubjectFilters, SubjectTemplates, matches, overlaps};
 use domicile_erasure::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
-    residue_or_unbounded,
+    merge_results, residue_or_unbounded,
 };
 use domicile_erasure::credentials::CredentialsVersion;
 use domicile_erasure::export::ExportWriter;
-use domicile_erasure::guards::ErasureGuards;
+use domicile_erasure::guards::{ErasureGuards, held_data_error};
 use domicile_requests::evidence::{Evidence, Fact, ReplicaCounts};
-use domicile_requests::model::Finding;
+use domicile_requests::model::{Finding, Identifiers};
 use domicile_requests::workflow_file::{Target, TargetLogin};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -214,17 +214,19 @@ impl NatsConnector {
     async fn erase_subjects(
         &self,
         subjects: &[Subject<'_>],
+        held: &[Identifiers],
     ) -> Result<SubjectResults<Evidence>, TargetError> {
         let mut slot = self.erase_connection.lock().await;
         let (connection, stream) = self.connect_and_validate(&mut slot).await?;
         let methods = stream.erasure_methods()?;
         let batch = self.resolve_filters(&connection, subjects).await?;
         let rule_count = self.subjects.rules.len();
+        let held = Arc::new(self.subjects.expand_held(held));
         let tasks = batch.into_iter().map(|filters| {
-            let connection = connection.clone();
+            let (connection, held) = (connection.clone(), held.clone());
             async move {
                 let mut by_rule = vec![EraseCounts::default(); rule_count];
-                for (rule_index, filter) in filters? {
+                for (rule_index, filter) in check_holds(&connection, filters?, &held).await? {
                     let erased = connection.erase(&filter, methods).await;
                     let partly_erased = by_rule.iter().any(|erased| erased.total() > 0);
                     let erased = erased.map_err(|f| {
@@ -350,6 +352,32 @@ impl NatsConnector {
     }
 }
 
+/// Fails if a stored subject matches one of `filters` and one of `held`. A filter that could match such a subject
+/// is replaced by the subjects that were checked, so that the erasure spares a held message that arrives later.
+async fn check_holds(
+    connection: &NatsConnection,
+    filters: SubjectFilters,
+    held: &[String],
+) -> FiltersResult {
+    let mut checked = SubjectFilters::new();
+    for (rule_index, filter) in filters {
+        if !held.iter().any(|held| overlaps(held, &filter)) {
+            checked.insert((rule_index, filter));
+            continue;
+        }
+        let mut is_held = false;
+        let visit = |subject: &str| {
+            is_held |= held.iter().any(|held| matches(held, subject));
+            checked.insert((rule_index, subject.to_owned()));
+        };
+        connection.for_each_subject(&filter, visit).await?;
+        if is_held {
+            return Err(held_data_error("messages"));
+        }
+    }
+    Ok(checked)
+}
+
 fn timeout_message(seconds: u64) -> String {
     format!(
         "timed out after {seconds}s searching the JetStream stream; use NATS subjects without wildcards where possible"
@@ -394,7 +422,7 @@ impl Connector for NatsConnector {
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         self.limits
-            .with_timeout_message(self.erase_subjects(subjects), timeout_message)
+            .with_timeout_message(self.erase_subjects(subjects, &[]), timeout_message)
             .boxed()
     }
 
@@ -403,8 +431,16 @@ impl Connector for NatsConnector {
         subjects: &'a [Subject<'a>],
         guards: ErasureGuards<'a>,
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        let overmatches = &self.subjects.overmatches;
-        overmatches.erase(self, subjects, guards).boxed()
+        async move {
+            let (passed, refusals) = self.subjects.overmatches.screen(subjects, guards);
+            let erasure = self.erase_subjects(&passed, guards.held);
+            let erased = self
+                .limits
+                .with_timeout_message(erasure, timeout_message)
+                .await?;
+            Ok(merge_results(refusals, erased))
+        }
+        .boxed()
     }
 
     fn probe<'a>(

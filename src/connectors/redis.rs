@@ -50,7 +50,9 @@ use self::keyspace::{KeyCounts, KeyOperation, SubjectKeys};
 use self::residue_state::{ErasureCheckpoint, MAX_RECHECK_DELAY};
 use self::server_info::ServerInfo;
 use self::shards::{Shard, confirm_shards};
-use crate::templates::{IdentifierGuard, KeyKind, OvermatchGuard, Template, expand_templates};
+use crate::templates::{
+    IdentifierGuard, KeyKind, OvermatchGuard, PatternIndex, Template, expand_templates,
+};
 use domicile_erasure::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
     merge_results,
@@ -58,7 +60,7 @@ use domicile_erasure::connector::{
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::guards::ErasureGuards;
 use domicile_requests::evidence::{Evidence, Fact};
-use domicile_requests::model::Finding;
+use domicile_requests::model::{Finding, Identifiers};
 use domicile_requests::workflow_file::{System, Target, TargetLogin};
 use domicile_shared::target_error::TargetError;
 
@@ -137,6 +139,7 @@ impl RedisConnector {
     async fn erase_batch(
         &self,
         subjects: &[Subject<'_>],
+        held: &[Identifiers],
     ) -> Result<SubjectResults<Evidence>, TargetError> {
         let (batch, failures) = self.prepare_batch(subjects);
         let mut cache = self.erase_shards.lock().await;
@@ -145,7 +148,7 @@ impl RedisConnector {
             *cache = Some(shards);
             return Ok(merge_results(failures, []));
         }
-        let erased = self.erase_keys(&mut shards, &batch).await;
+        let erased = self.erase_keys(&mut shards, &batch, held).await;
         // Some keys may have been deleted before the failure.
         let (counts, checkpoints) = erased.map_err(TargetError::mark_maybe_applied)?;
         *cache = Some(shards);
@@ -159,9 +162,13 @@ impl RedisConnector {
         &self,
         shards: &mut [Shard],
         batch: &[SubjectKeys],
+        held: &[Identifiers],
     ) -> Result<(KeyCounts, Evidence), TargetError> {
+        let held = Vec::from_iter(self.templates.iter().flat_map(|t| t.expand_held(held)));
+        let held = Vec::from_iter(held.iter().enumerate());
+        let held = &PatternIndex::new(&held);
         let counts = self
-            .process_keys(shards, batch, KeyOperation::Delete)
+            .process_keys(shards, batch, KeyOperation::Delete { held })
             .await?;
         confirm_shards(shards).await?;
         let checkpoints = shards.iter_mut().map(|shard| self.record_checkpoint(shard));
@@ -304,7 +311,7 @@ impl Connector for RedisConnector {
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.erase_batch(subjects).boxed()
+        self.erase_batch(subjects, &[]).boxed()
     }
 
     fn erase_guarded<'a>(
@@ -312,7 +319,12 @@ impl Connector for RedisConnector {
         subjects: &'a [Subject<'a>],
         guards: ErasureGuards<'a>,
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.overmatches.erase(self, subjects, guards).boxed()
+        async move {
+            let (passed, refusals) = self.overmatches.screen(subjects, guards);
+            let erased = self.erase_batch(&passed, guards.held).await?;
+            Ok(merge_results(refusals, erased))
+        }
+        .boxed()
     }
 
     fn probe<'a>(

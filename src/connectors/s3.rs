@@ -57,7 +57,7 @@ use domicile_erasure::connector::{
     merge_results,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_erasure::guards::ErasureGuards;
+use domicile_erasure::guards::{ErasureGuards, held_data_error};
 use domicile_requests::evidence::{Counts, Evidence, Fact};
 use domicile_requests::model::{Finding, Identifiers};
 use domicile_requests::residue::ResidueBound;
@@ -174,15 +174,23 @@ impl S3Connector {
     }
 
     /// Expands the templates for the data subjects with usable identifiers. The second list has one
-    /// entry per input: the error if its identifiers are unusable, and otherwise `None`.
+    /// entry per input: the error if its identifiers are unusable or select `held` objects, and otherwise `None`.
     fn prepare_batch(
         &self,
         subjects: &[Subject<'_>],
+        held: &[Identifiers],
     ) -> (Vec<SubjectObjects>, Vec<Option<TargetError>>) {
+        let held = Vec::from_iter(self.templates.iter().flat_map(|t| t.expand_held(held)));
+        let is_held = |ObjectLocation { path: own, .. }: &ObjectLocation| {
+            (held.iter()).any(|held| held.matches(&own.path) || own.matches(&held.path))
+        };
         let mut batch = Vec::with_capacity(subjects.len());
         let mut failures = Vec::with_capacity(subjects.len());
         for subject in subjects {
             match self.locate_objects(subject.identifiers) {
+                Ok(locations) if locations.iter().any(is_held) => {
+                    failures.push(Some(held_data_error("objects")));
+                }
                 Ok(locations) => {
                     batch.push(SubjectObjects { locations });
                     failures.push(None);
@@ -198,8 +206,9 @@ impl S3Connector {
     async fn erase_batch(
         &self,
         subjects: &[Subject<'_>],
+        held: &[Identifiers],
     ) -> Result<SubjectResults<Evidence>, TargetError> {
-        let (batch, failures) = self.prepare_batch(subjects);
+        let (batch, failures) = self.prepare_batch(subjects, held);
         if batch.is_empty() {
             return Ok(merge_results(failures, []));
         }
@@ -259,7 +268,7 @@ impl S3Connector {
         subjects: &[Subject<'_>],
         erased: &[Evidence],
     ) -> Result<SubjectResults<Presence>, TargetError> {
-        let (batch, failures) = self.prepare_batch(subjects);
+        let (batch, failures) = self.prepare_batch(subjects, &[]);
         let valid_subjects = failures.iter().enumerate().filter(|(_, f)| f.is_none());
         let replication = valid_subjects
             .map(|(position, _)| ReplicationStatus::from_evidence(erased.get(position)));
@@ -306,7 +315,7 @@ impl Connector for S3Connector {
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.erase_batch(subjects).boxed()
+        self.erase_batch(subjects, &[]).boxed()
     }
 
     fn erase_guarded<'a>(
@@ -314,7 +323,12 @@ impl Connector for S3Connector {
         subjects: &'a [Subject<'a>],
         guards: ErasureGuards<'a>,
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.overmatches.erase(self, subjects, guards).boxed()
+        async move {
+            let (passed, refusals) = self.overmatches.screen(subjects, guards);
+            let erased = self.erase_batch(&passed, guards.held).await?;
+            Ok(merge_results(refusals, erased))
+        }
+        .boxed()
     }
 
     fn probe<'a>(

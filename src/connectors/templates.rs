@@ -157,6 +157,26 @@ impl Template {
         identifiers: &Identifiers,
         guard: &IdentifierGuard,
     ) -> Result<Vec<KeyPattern>, TargetError> {
+        let names = self.placeholder_names();
+        let assignments = identifier_combinations(identifiers, &names)?;
+        assignments
+            .iter()
+            .map(|values| self.substitute(values, guard))
+            .collect()
+    }
+
+    /// Returns the patterns that legal holds protect. A hold may lack identifiers, and none of its
+    /// values is rejected, because matching too much erases nothing.
+    #[must_use]
+    pub fn expand_held(&self, held: &[Identifiers]) -> Vec<KeyPattern> {
+        let (names, unguarded) = (self.placeholder_names(), IdentifierGuard::default());
+        let assignments = held.iter().flat_map(|held| combine_spellings(held, &names));
+        assignments
+            .filter_map(|values| self.substitute(&values, &unguarded).ok())
+            .collect()
+    }
+
+    fn placeholder_names(&self) -> Vec<String> {
         let mut names: Vec<String> = Vec::new();
         for segment in &self.segments {
             if let Segment::Placeholder(name) = segment
@@ -165,11 +185,7 @@ impl Template {
                 names.push(name.clone());
             }
         }
-        let assignments = identifier_combinations(identifiers, &names)?;
-        assignments
-            .iter()
-            .map(|values| self.substitute(values, guard))
-            .collect()
+        names
     }
 
     /// Substitutes one value for each identifier.
@@ -228,6 +244,14 @@ pub fn identifier_combinations<'n>(
         required_value(identifiers, name)?;
     }
     check_combination_limit(identifiers, names)?;
+    Ok(combine_spellings(identifiers, names))
+}
+
+/// Like [`identifier_combinations`], but without a limit, and empty if an identifier is missing.
+pub fn combine_spellings<'n>(
+    identifiers: &Identifiers,
+    names: &'n [String],
+) -> Vec<BTreeMap<&'n str, String>> {
     let mut combinations = vec![BTreeMap::new()];
     for name in names {
         let values = identifiers.values(name).iter();
@@ -242,7 +266,7 @@ pub fn identifier_combinations<'n>(
         }
         combinations = extended;
     }
-    Ok(combinations)
+    combinations
 }
 
 /// Returns the spellings that an identifier can have in a key: its text forms, which include the

@@ -121,7 +121,7 @@ pub trait Connector: Send + Sync {
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>>;
 
     /// Like [`Self::erase`], but commits only what `guards` allow. SQL targets apply all of
-    /// them, document stores also the holds, and the others only the accepted omissions.
+    /// them. The others apply at most the holds and the accepted omissions.
     fn erase_guarded<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],

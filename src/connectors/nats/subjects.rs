@@ -12,7 +12,9 @@ use std::collections::BTreeSet;
 
 use anyhow::ensure;
 
-use crate::templates::{IdentifierGuard, KeyKind, OvermatchGuard, Template, expand_templates};
+use crate::templates::{
+    IdentifierGuard, KeyKind, KeyPattern, OvermatchGuard, Template, expand_templates,
+};
 use domicile_requests::identifier_variants::trim;
 use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
@@ -145,8 +147,7 @@ impl SubjectTemplates {
         }
         let mut filters = SubjectFilters::new();
         for (rule_index, pattern) in expand_templates(&self.templates, &self.guard, identifiers)? {
-            let parts: Vec<_> = pattern.parts().map(String::from_utf8_lossy).collect();
-            let mut filter = parts.join("*");
+            let filter = self.to_filter(rule_index, &pattern);
             // NATS subjects cannot contain whitespace. The trimmed spelling of the identifier has
             // its own filter.
             if filter.contains(char::is_whitespace) {
@@ -158,16 +159,29 @@ impl SubjectTemplates {
                     "has a leading, trailing or repeated '.'",
                 ));
             }
-            let has_tail_wildcard = self
-                .rules
-                .get(rule_index)
-                .is_some_and(|r| r.text.ends_with('>'));
-            if has_tail_wildcard && filter.pop().is_some() {
-                filter.push('>');
-            }
             filters.insert((rule_index, filter));
         }
         Ok(filters)
+    }
+
+    /// Returns the filters whose messages legal holds protect.
+    pub fn expand_held(&self, held: &[Identifiers]) -> Vec<String> {
+        let mut filters = Vec::new();
+        for (rule_index, template) in self.templates.iter().enumerate() {
+            let patterns = template.expand_held(held);
+            filters.extend(patterns.iter().map(|p| self.to_filter(rule_index, p)));
+        }
+        filters
+    }
+
+    fn to_filter(&self, rule_index: usize, pattern: &KeyPattern) -> String {
+        let parts: Vec<_> = pattern.parts().map(String::from_utf8_lossy).collect();
+        let mut filter = parts.join("*");
+        let rule = self.rules.get(rule_index);
+        if rule.is_some_and(|rule| rule.text.ends_with('>')) && filter.pop().is_some() {
+            filter.push('>');
+        }
+        filter
     }
 
     /// Returns the first template that cannot match any message of a stream with these subjects.
@@ -225,8 +239,8 @@ pub fn matches(filter: &str, subject: &str) -> bool {
     subject.next().is_none()
 }
 
-/// Returns whether some NATS subject matches both the template and the stream's subject filter.
-fn overlaps(rule: &str, stream_subject: &str) -> bool {
+/// Returns whether some NATS subject matches both a template or filter and another filter.
+pub fn overlaps(rule: &str, stream_subject: &str) -> bool {
     let (mut rule, mut stream_subject) = (rule.split('.').peekable(), stream_subject.split('.'));
     loop {
         match (rule.next(), stream_subject.next()) {

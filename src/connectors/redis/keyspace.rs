@@ -16,6 +16,7 @@ use super::RedisConnector;
 use super::connection::Connection;
 use super::shards::Shard;
 use crate::templates::{KeyPattern, PatternIndex};
+use domicile_erasure::guards::held_data_error;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The `COUNT` of one `SCAN` call. The server serves no other client during the call.
@@ -35,10 +36,19 @@ pub struct SubjectKeys {
 }
 
 /// The operation to apply to matching keys.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum KeyOperation {
-    Delete,
+#[derive(Clone, Copy)]
+pub enum KeyOperation<'h> {
+    /// Spares the keys that match `held`, and fails the data subjects who share them.
+    Delete {
+        held: &'h PatternIndex<'h>,
+    },
     Count,
+}
+
+impl KeyOperation<'_> {
+    fn spares(self, key: &[u8]) -> bool {
+        matches!(self, Self::Delete { held } if !held.owners(key).is_empty())
+    }
 }
 
 /// For each data subject, the number of keys per template or a failure.
@@ -67,7 +77,7 @@ impl RedisConnector {
         &self,
         shards: &mut [Shard],
         batch: &[SubjectKeys],
-        operation: KeyOperation,
+        operation: KeyOperation<'_>,
     ) -> Result<KeyCounts, TargetError> {
         let work = shards
             .iter_mut()
@@ -80,7 +90,7 @@ impl RedisConnector {
         &self,
         shard: &mut Shard,
         batch: &[SubjectKeys],
-        operation: KeyOperation,
+        operation: KeyOperation<'_>,
     ) -> Result<KeyCounts, TargetError> {
         let mut counts: KeyCounts = vec![Ok(vec![0; self.templates.len()]); batch.len()];
         let mut exact_keys = Vec::new();
@@ -90,6 +100,7 @@ impl RedisConnector {
             for (template, pattern) in &member.patterns {
                 match pattern.exact_key() {
                     Some(key) if !shard.owns_key(key) => {}
+                    Some(key) if operation.spares(key) => record_hold(&mut counts, owner),
                     Some(key) => exact_keys.push(KeyGroup {
                         owner,
                         template: *template,
@@ -103,7 +114,7 @@ impl RedisConnector {
             }
         }
         // One EXISTS for all keys is much faster than one per data subject, but spans hash slots.
-        if operation == KeyOperation::Delete
+        if matches!(operation, KeyOperation::Delete { .. })
             || shard.cluster_node().is_some()
             || !none_exist(&mut shard.connection, &exact_keys).await?
         {
@@ -144,7 +155,7 @@ impl RedisConnector {
         &self,
         shard: &mut Shard,
         scan: &KeyspaceScan<'_>,
-        operation: KeyOperation,
+        operation: KeyOperation<'_>,
         counts: &mut KeyCounts,
     ) -> Result<(), TargetError> {
         // A cluster rejects a command whose keys are in different hash slots.
@@ -156,6 +167,10 @@ impl RedisConnector {
             let mut keys_by_owner: BTreeMap<usize, Vec<&[u8]>> = BTreeMap::new();
             for key in keys.iter().map(Vec::as_slice) {
                 for owner in scan.index.owners(key) {
+                    if operation.spares(key) {
+                        record_hold(counts, owner);
+                        continue;
+                    }
                     let keys = keys_by_owner.entry(owner).or_default();
                     // Two spellings of an identifier may match the same key.
                     if keys.last() != Some(&key) {
@@ -196,11 +211,11 @@ impl RedisConnector {
         &self,
         connection: &mut Connection,
         key_groups: &[KeyGroup<'_>],
-        operation: KeyOperation,
+        operation: KeyOperation<'_>,
         counts: &mut KeyCounts,
     ) -> Result<(), TargetError> {
         let (command, description) = match operation {
-            KeyOperation::Delete => ("UNLINK", "run UNLINK"),
+            KeyOperation::Delete { .. } => ("UNLINK", "run UNLINK"),
             KeyOperation::Count => ("EXISTS", "run EXISTS"),
         };
         for chunk in key_groups.chunks(MAX_BATCH_SIZE) {
@@ -287,6 +302,12 @@ fn add_counts(mut totals: KeyCounts, shard: KeyCounts) -> KeyCounts {
         }
     }
     totals
+}
+
+fn record_hold(counts: &mut KeyCounts, owner: usize) {
+    if let Some(count) = counts.get_mut(owner) {
+        record_reply(count, 0, Err(held_data_error("keys")));
+    }
 }
 
 /// Adds one reply to a data subject's counts. A failure is marked as possibly applied if other keys

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
-use crate::templates::{Overmatch, identifier_combinations};
+use crate::templates::{Overmatch, combine_spellings, identifier_combinations};
 use domicile_buckets::ObjectPath;
 use domicile_requests::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};
@@ -78,6 +78,22 @@ impl ObjectKeyTemplate {
         std::iter::once(self.head.as_str()).chain(parts).collect()
     }
 
+    fn placeholder_names(&self) -> Vec<String> {
+        let names = BTreeSet::from_iter(self.parts.iter().map(|(name, _)| name.clone()));
+        Vec::from_iter(names)
+    }
+
+    /// Returns the keys or prefixes that legal holds protect.
+    pub fn expand_held(&self, held: &[Identifiers]) -> Vec<ObjectPath> {
+        let names = self.placeholder_names();
+        let combinations = held.iter().flat_map(|held| combine_spellings(held, &names));
+        let paths = combinations.map(|values| ObjectPath {
+            path: self.substitute(|name| values.get(name).map_or("", String::as_str)),
+            is_prefix: self.is_prefix,
+        });
+        paths.collect()
+    }
+
     /// Returns the ways in which a prefix can match other data subjects' objects.
     pub fn overmatches(&self) -> impl Iterator<Item = Overmatch> {
         let parts = self.parts.iter().filter(|_| self.is_prefix);
@@ -126,9 +142,7 @@ pub fn expand_locations(
 ) -> Result<Vec<ObjectLocation>, TargetError> {
     let mut locations = Vec::new();
     for (template_index, name) in templates.iter().enumerate() {
-        let mut required: Vec<String> = name.parts.iter().map(|(name, _)| name.clone()).collect();
-        required.sort_unstable();
-        required.dedup();
+        let required = name.placeholder_names();
         for combination in identifier_combinations(identifiers, &required)? {
             let path = name.substitute(|name| combination.get(name).map_or("", String::as_str));
             let own_values: BTreeSet<&str> = combination.values().map(String::as_str).collect();

@@ -7,7 +7,7 @@
 use uuid::Uuid;
 
 use super::{Segment, Template, separator_error};
-use crate::{Connector, ExportWriter, Subject, SubjectResults, TargetError, merge_results};
+use crate::{Connector, ExportWriter, Subject, TargetError};
 use domicile_erasure::guards::ErasureGuards;
 use domicile_requests::evidence::Evidence;
 use domicile_requests::identifier_scheme::is_id_name;
@@ -143,13 +143,13 @@ impl OvermatchGuard {
         self.0.iter().try_for_each(|o| o.check(subject, guards))
     }
 
-    /// Erases the data subjects that pass the guard, and fails the others.
-    pub async fn erase(
+    /// Returns the data subjects that pass the guard, and each one's refusal.
+    #[must_use]
+    pub fn screen<'s>(
         &self,
-        connector: &dyn Connector,
-        subjects: &[Subject<'_>],
+        subjects: &[Subject<'s>],
         guards: ErasureGuards<'_>,
-    ) -> Result<SubjectResults<Evidence>, TargetError> {
+    ) -> (Vec<Subject<'s>>, Vec<Option<TargetError>>) {
         let mut passed = Vec::with_capacity(subjects.len());
         let mut refusals = Vec::with_capacity(subjects.len());
         for subject in subjects {
@@ -159,7 +159,7 @@ impl OvermatchGuard {
             }
             refusals.push(refusal);
         }
-        Ok(merge_results(refusals, connector.erase(&passed).await?))
+        (passed, refusals)
     }
 
     pub async fn export(

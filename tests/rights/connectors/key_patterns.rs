@@ -1,17 +1,20 @@
 //! Tests what the targets that address data by name have in common: Redis, NATS, object stores and Kafka.
 
-use domicile::connectors::{Connector, FailureReason, Presence};
+use std::path::Path;
+
+use domicile::connectors::{Connector, FailureReason, Presence, build_connector};
 use domicile::erasure::guards::ErasureGuards;
 use domicile::requests::model::Identifiers;
+use domicile::requests::workflow_file::System;
 use serde_json::json;
 
 use super::kafka::KafkaFixture;
 use super::nats::{self, NatsFixture};
-use super::redis::RedisFixture;
-use super::s3::S3Fixture;
+use super::redis::{self, RedisFixture};
+use super::s3::{self, S3Fixture};
 use super::suite::{
-    TargetFixture, as_subjects, erase_ok, export_accepting, export_ok, identifiers, probe,
-    test_subject,
+    TEST_LIMITS, TargetFixture, as_subjects, erase_ok, export_accepting, export_ok, identifiers,
+    probe, test_subject,
 };
 
 /// As the request and the account have the address, and in lowercase.
@@ -192,4 +195,80 @@ async fn nats_tries_every_spelling() {
     let request = identifiers(&[("email", SPELLINGS[0]), ("email", SPELLINGS[1])]);
     assert_eq!(export_and_erase(&*connector, request).await, 3);
     assert!(fixture.dump_contents().await.is_empty());
+}
+
+/// Erases customers 2 and 3 while customer 1 is held, and checks that only customer 2 waits. The `legacyId`
+/// of customer 2 is 1.
+async fn assert_only_second_customer_waits(connector: &dyn Connector) {
+    let guards = ErasureGuards {
+        held: &[identifiers(&[("customerId", "1")])],
+        ..ErasureGuards::default()
+    };
+    let people = [("2", "1"), ("3", "9")]
+        .map(|(id, legacy_id)| identifiers(&[("customerId", id), ("legacyId", legacy_id)]));
+    let subjects = as_subjects(&people);
+    let results = connector.erase_guarded(&subjects, guards).await.unwrap();
+    let reasons = results.iter().map(|r| r.as_ref().err().map(|e| e.reason));
+    assert_eq!(
+        Vec::from_iter(reasons),
+        [Some(FailureReason::LegalHold), None]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redis_spares_keys_that_a_hold_selects_too() {
+    let fixture = RedisFixture::new().await;
+    for (patterns, keys) in [
+        (
+            ["session:{customerId}:*", "session:*:to:{customerId}"],
+            ["session:2:to:1", "session:3:to:4"],
+        ),
+        (
+            ["profile:{customerId}", "profile:{legacyId}"],
+            ["profile:1", "profile:9"],
+        ),
+    ] {
+        for key in keys {
+            fixture.server.run_command(&["SET", key, "x"]).await;
+        }
+        let (target, no_tls) = (redis::target("cache", &patterns), Path::new("/nonexistent"));
+        let credentials = fixture.credentials.path();
+        let connector = build_connector(&target, no_tls, credentials, "x", TEST_LIMITS).unwrap();
+        assert_only_second_customer_waits(&*connector).await;
+        for (key, remains) in keys.into_iter().zip([true, false]) {
+            let exists: bool = fixture.server.query(&["EXISTS", key]).await.unwrap();
+            assert_eq!(exists, remains, "{key}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nats_spares_messages_that_a_hold_selects_too() {
+    let fixture = NatsFixture::new().await;
+    let client = fixture.server.connect_as_admin().await;
+    for subject in ["orders.2.1", "orders.3.4", "orders.4.3"] {
+        nats::publish(&client, subject, "x").await;
+    }
+    let patterns = ["orders.{customerId}.>", "orders.*.{customerId}"];
+    let connector = fixture.connector_for_target(&nats::target("trades", "ORDERS", &patterns));
+    assert_only_second_customer_waits(&*connector).await;
+    assert_eq!(
+        Vec::from_iter(fixture.dump_contents().await),
+        ["orders.2.1"]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn s3_spares_objects_that_a_hold_selects_too() {
+    let fixture = S3Fixture::new().await;
+    fixture.put("uploads/1/photo").await;
+    let held = fixture.dump_contents().await;
+    fixture.put("uploads/9/photo").await;
+    let mut target = s3::target(&fixture.endpoint());
+    if let System::S3(store) = &mut target.system {
+        store.prefixes.push("uploads/{legacyId}/".to_owned());
+        store.objects.clear();
+    }
+    assert_only_second_customer_waits(&*fixture.connector_within(&target, TEST_LIMITS)).await;
+    assert_eq!(fixture.dump_contents().await, held);
 }
