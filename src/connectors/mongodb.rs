@@ -48,7 +48,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
-use mongodb::bson;
+use mongodb::bson::{self, Document};
 
 use self::client::{ClientCache, MongoClient, Topology};
 use self::collections::validate_collection;
@@ -66,7 +66,7 @@ use domicile_erasure::export::ExportWriter;
 use domicile_erasure::guards::{ErasureGuards, held_data_error};
 use domicile_erasure::identifiers::check_requirements;
 use domicile_requests::evidence::{Counts, Evidence, Fact, StandbyCounts};
-use domicile_requests::model::Finding;
+use domicile_requests::model::{Finding, Identifiers};
 use domicile_requests::residue::ResidueBound;
 use domicile_requests::workflow_file::{Target, TargetLogin};
 use domicile_shared::target_error::TargetError;
@@ -176,68 +176,70 @@ impl MongoDbConnector {
         Ok(states)
     }
 
-    /// Fails the data subjects whose erasure would affect others, before anything of theirs is erased.
-    async fn guard_shared_arrays(
+    /// Returns the filter for the held data subjects' documents of each rule, or none without a hold.
+    async fn held_filters(
+        &self,
+        client: &MongoClient,
+        held: &[Identifiers],
+    ) -> Result<Vec<Document>, TargetError> {
+        let mut filters = Vec::new();
+        if held.is_empty() {
+            return Ok(filters);
+        }
+        let options = self.primary_read_options();
+        for rule in &self.rules {
+            let mut queries = Vec::new();
+            for identifiers in held {
+                queries.push(SubjectQuery::new(rule, identifiers)?);
+            }
+            client
+                .add_stored_spellings(rule, Vec::from_iter(&mut queries), &options)
+                .await?;
+            filters.push(batch_filter(&Vec::from_iter(&queries)));
+        }
+        Ok(filters)
+    }
+
+    /// Fails the data subjects whose erasure would affect others in an array, or change a document that a
+    /// held one's would change too, before anything of theirs is erased.
+    ///
+    /// Returns for each rule the filters that its writes must exclude, because a document can change after this check.
+    async fn guard_documents(
         &self,
         client: &MongoClient,
         states: &mut SubjectStates,
         guards: ErasureGuards<'_>,
-    ) -> Result<(), TargetError> {
+    ) -> Result<Vec<Vec<Document>>, TargetError> {
         let options = self.primary_read_options();
+        let held_filters = self.held_filters(client, guards.held).await?;
+        let mut exclusions = Vec::new();
         for (rule_index, rule) in self.rules.iter().enumerate() {
-            let active = states.iter().flatten();
-            let queries = active.filter_map(|state| state.queries.get(rule_index));
-            let queries: Vec<&SubjectQuery> = queries.collect();
-            let errors = client
+            let mut held = Vec::new();
+            for (held_rule, filter) in self.rules.iter().zip(&held_filters) {
+                // Removing one data subject's elements leaves those of another intact.
+                let is_separate = rule.take_out.is_some() && held_rule.take_out.is_some();
+                if rule.collection == held_rule.collection && !is_separate {
+                    held.push(filter.clone());
+                }
+            }
+            let mut queries: Vec<&SubjectQuery> = Vec::new();
+            for state in states.iter().flatten() {
+                queries.extend(state.queries.get(rule_index));
+            }
+            let is_held = client.find_shared(rule, &queries, &held, &options).await?;
+            let arrays = client
                 .guard_shared_arrays(rule, &queries, guards, &options)
                 .await?;
-            for (state, error) in states.iter_mut().filter(|s| s.is_ok()).zip(errors) {
-                if let Some(error) = error {
+            let active = states.iter_mut().filter(|state| state.is_ok());
+            for ((state, refusal), is_held) in active.zip(arrays.refusals).zip(is_held) {
+                let hold = || held_data_error(&format!("documents of {}", rule.collection));
+                if let Some(error) = refusal.or_else(|| is_held.then(hold)) {
                     *state = Err(error);
                 }
             }
+            exclusions.push([held, arrays.unchecked].concat());
         }
-        Ok(())
-    }
-
-    /// Fails the data subjects whose erasure would change a document that a held one's would change too,
-    /// before anything of theirs is erased.
-    async fn guard_held_documents(
-        &self,
-        client: &MongoClient,
-        states: &mut SubjectStates,
-        guards: ErasureGuards<'_>,
-    ) -> Result<(), TargetError> {
-        let options = self.primary_read_options();
-        for held_rule in &self.rules {
-            let mut held = Vec::new();
-            for identifiers in guards.held {
-                held.push(SubjectQuery::new(held_rule, identifiers)?);
-            }
-            client
-                .add_stored_spellings(held_rule, Vec::from_iter(&mut held), &options)
-                .await?;
-            let held = batch_filter(&Vec::from_iter(&held));
-            for (rule_index, rule) in self.rules.iter().enumerate() {
-                // Removing one data subject's elements leaves those of another intact.
-                let is_separate = rule.take_out.is_some() && held_rule.take_out.is_some();
-                if is_separate || rule.collection != held_rule.collection {
-                    continue;
-                }
-                let mut queries: Vec<&SubjectQuery> = Vec::new();
-                for state in states.iter().flatten() {
-                    queries.extend(state.queries.get(rule_index));
-                }
-                let shared = client.find_shared(rule, &queries, &held, &options).await?;
-                let error = held_data_error(&format!("documents of {}", rule.collection));
-                for (state, is_shared) in states.iter_mut().filter(|s| s.is_ok()).zip(shared) {
-                    if is_shared {
-                        *state = Err(error.clone());
-                    }
-                }
-            }
-        }
-        Ok(())
+        Ok(exclusions)
     }
 
     fn primary_read_options(&self) -> ReadOptions {
@@ -274,10 +276,11 @@ impl MongoDbConnector {
         client: &MongoClient,
         collection: &str,
         states: &[&mut SubjectState],
+        exclusions: &[Vec<Document>],
         has_written: &AtomicBool,
     ) -> Result<Vec<(usize, Vec<u64>, WriteResult)>, TargetError> {
         let mut results = Vec::new();
-        for (rule_index, rule) in self.rules.iter().enumerate() {
+        for (rule_index, (rule, excluded)) in self.rules.iter().zip(exclusions).enumerate() {
             if rule.collection != collection {
                 continue;
             }
@@ -289,7 +292,7 @@ impl MongoDbConnector {
             // Write even if nothing matched. If the server is no longer the primary, the count may
             // be stale, and the write then fails.
             let result = client
-                .erase_batch(rule, &queries, counts.iter().sum(), &self.limits)
+                .erase_batch(rule, &queries, excluded, counts.iter().sum(), &self.limits)
                 .await?;
             results.push((rule_index, counts, result));
         }
@@ -305,12 +308,7 @@ impl MongoDbConnector {
         let (client, _) = self.connect_and_validate(&self.erase_client).await?;
         let options = self.primary_read_options();
         let mut states = self.subject_states(&client, subjects, &options).await?;
-        self.guard_shared_arrays(&client, &mut states, guards)
-            .await?;
-        if !guards.held.is_empty() {
-            self.guard_held_documents(&client, &mut states, guards)
-                .await?;
-        }
+        let exclusions = self.guard_documents(&client, &mut states, guards).await?;
         let mut active: Vec<&mut SubjectState> = states.iter_mut().flatten().collect();
         let (mut operation_time, mut erased_uncounted) = (None, false);
         let collections = BTreeSet::from_iter(
@@ -320,11 +318,10 @@ impl MongoDbConnector {
                 .filter(|_| !active.is_empty()),
         );
         let has_written = AtomicBool::new(false);
-        let erasures = Vec::from_iter(
-            collections
-                .into_iter()
-                .map(|name| self.erase_collection(&client, name, &active, &has_written)),
-        );
+        let erasures =
+            Vec::from_iter(collections.into_iter().map(|name| {
+                self.erase_collection(&client, name, &active, &exclusions, &has_written)
+            }));
         let erased = stream::iter(erasures)
             .buffer_unordered(MAX_CONCURRENT_RULES)
             .try_concat();

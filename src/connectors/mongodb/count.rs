@@ -86,19 +86,23 @@ impl MongoClient {
         Ok(counts)
     }
 
-    /// Returns for each query whether the rule would erase one of its documents that match `other` too.
+    /// Returns for each query whether the rule would erase one of its documents that match any of `others` too.
     pub async fn find_shared(
         &self,
         rule: &CollectionErasure,
         queries: &[&SubjectQuery],
-        other: &Document,
+        others: &[Document],
         options: &ReadOptions,
     ) -> Result<Vec<bool>, TargetError> {
+        if others.is_empty() {
+            return Ok(vec![false; queries.len()]);
+        }
         let mut filters = vec![batch_filter(queries)];
         filters.extend(queries.iter().map(|query| query.filter()));
         let mut results = Vec::new();
         for filter in filters {
-            let shared = doc! {"$and": [restrict_to_unerased(rule, filter), other.clone()]};
+            let shared =
+                doc! {"$and": [restrict_to_unerased(rule, filter), {"$or": others.to_vec()}]};
             let pipeline = vec![doc! {"$match": shared}, doc! {"$count": "count"}];
             let mut found = false;
             self.aggregate(rule, pipeline, options, |_| found = true)

@@ -31,22 +31,25 @@ pub struct WriteResult {
 
 impl MongoClient {
     /// Applies a rule to a batch of data subjects, who are expected to have about `expected`
-    /// documents in total.
+    /// documents in total. Leaves the documents that match any of `excluded`.
     pub async fn erase_batch(
         &self,
         rule: &CollectionErasure,
         queries: &[&SubjectQuery],
+        excluded: &[Document],
         expected: u64,
         limits: &ConnectorLimits,
     ) -> Result<WriteResult, TargetError> {
-        let combined = vec![erase_statements(rule, queries)];
+        let combined = vec![exclude(erase_statements(rule, queries), excluded)];
         let combined = self
             .execute_writes(rule, combined, expected, limits)
             .await?;
         if combined.errors.is_empty() {
             return Ok(combined);
         }
-        let per_subject = queries.iter().map(|query| erase_statements(rule, &[query]));
+        let per_subject = queries
+            .iter()
+            .map(|query| exclude(erase_statements(rule, &[query]), excluded));
         let per_subject = self
             .execute_writes(rule, per_subject.collect(), expected, limits)
             .await?;
@@ -122,6 +125,16 @@ impl MongoClient {
         check_write_concern(&response, &action)?;
         Ok(parse_write_result(&response, &owners, &action))
     }
+}
+
+/// Narrows the filter of each statement. The server evaluates it atomically with each document's write.
+fn exclude(mut statements: Vec<Document>, excluded: &[Document]) -> Vec<Document> {
+    for statement in statements.iter_mut().filter(|_| !excluded.is_empty()) {
+        if let Ok(filter) = statement.get_document_mut("q") {
+            *filter = doc! {"$and": [filter.clone(), {"$nor": excluded.to_vec()}]};
+        }
+    }
+    statements
 }
 
 /// Parses the response to a write command. `owners` maps each statement's index to the index of its

@@ -3,7 +3,7 @@
 //!
 //! The configuration check reads only a sample, so each request checks the documents that it matches.
 
-use mongodb::bson::{Document, doc};
+use mongodb::bson::{Bson, Document, doc};
 
 use super::client::MongoClient;
 use super::count::ReadOptions;
@@ -19,39 +19,92 @@ use domicile_erasure::guards::ErasureGuards;
 use domicile_requests::model::Finding;
 use domicile_shared::target_error::TargetError;
 
+/// The field in which the check's read returns all values of a path, nested as their arrays are.
+const VALUES_FIELD: &str = "_domicile_values";
+
+/// The result of checking the documents that one rule matches.
+pub struct ArrayCheck {
+    /// An error for each query whose erasure would affect other data subjects.
+    pub refusals: Vec<Option<TargetError>>,
+    /// Filters for the documents with an array that the check has not passed.
+    pub unchecked: Vec<Document>,
+}
+
 impl MongoClient {
-    /// Returns an error for each query whose erasure would affect other data subjects.
     pub async fn guard_shared_arrays(
         &self,
         rule: &CollectionErasure,
         queries: &[&SubjectQuery],
         guards: ErasureGuards<'_>,
         options: &ReadOptions,
-    ) -> Result<Vec<Option<TargetError>>, TargetError> {
-        let mut errors = vec![None; queries.len()];
+    ) -> Result<ArrayCheck, TargetError> {
+        let mut refusals = vec![None; queries.len()];
+        let mut unchecked = Vec::new();
         for field in rule.fields.keys() {
+            let path = format!("${field}");
             let unerased = restrict_to_unerased(rule, batch_filter(queries));
             let pipeline = vec![
                 doc! {"$match": {"$and": [unerased, has_several_elements(field)]}},
                 project_field(field),
+                doc! {"$addFields": {VALUES_FIELD: path.as_str()}},
             ];
+            let mut passed: Vec<Bson> = Vec::new();
+            // The rule may change an array of several data subjects, so any other values would pass too.
+            let mut may_share = false;
             self.aggregate(rule, pipeline, options, |row| {
-                let finding = find_collateral_loss(rule, field, row.clone());
-                let Some(Err(refusal)) = finding.map(|f| guards.check_accepted(&f)) else {
-                    return;
-                };
-                let values = field_values(row, field);
-                for (error, query) in errors.iter_mut().zip(queries) {
-                    let is_own = |value: &&_| matches_any(value, query.values(field));
-                    if values.iter().any(is_own) && !values.iter().all(is_own) {
-                        *error = Some(refusal.clone());
+                let mut has_passed = true;
+                match shared_array(rule, field, row.clone())
+                    .map(|a| check_loss(rule, field, &a, guards))
+                {
+                    None => {}
+                    Some(Ok(())) => may_share = true,
+                    Some(Err(refusal)) => {
+                        let values = field_values(row, field);
+                        has_passed = false;
+                        for (error, query) in refusals.iter_mut().zip(queries) {
+                            let is_own = |value: &&_| matches_any(value, query.values(field));
+                            if values.iter().all(is_own) {
+                                has_passed = true;
+                            } else if values.iter().any(is_own) {
+                                *error = Some(refusal.clone());
+                            }
+                        }
                     }
+                }
+                let values = row.get(VALUES_FIELD).filter(|_| has_passed && !may_share);
+                if let Some(values) = values.filter(|values| !passed.contains(values)) {
+                    passed.push(values.clone());
                 }
             })
             .await?;
+            if !may_share {
+                let mut filter = has_several_elements(field);
+                if !passed.is_empty() {
+                    filter.insert(
+                        "$expr",
+                        doc! {"$not": [{"$in": [path, {"$literal": passed}]}]},
+                    );
+                }
+                unchecked.push(filter);
+            }
         }
-        Ok(errors)
+        Ok(ArrayCheck {
+            refusals,
+            unchecked,
+        })
     }
+}
+
+/// Fails if the others in a shared `array` would lose data, unless that is accepted.
+fn check_loss(
+    rule: &CollectionErasure,
+    field: &str,
+    array: &str,
+    guards: ErasureGuards<'_>,
+) -> Result<(), TargetError> {
+    collateral_loss(rule, field, array).map_or(Ok(()), |loss| {
+        guards.check_accepted(&shared_array_finding(&rule.collection, array, loss))
+    })
 }
 
 /// Fails if `document`, which is about to be exported, holds other data subjects.

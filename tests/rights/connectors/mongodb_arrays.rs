@@ -15,6 +15,7 @@ use super::suite::{
     ExportItem, TargetFixture, as_subjects, assert_absent, assert_hold_stops_only_first, erase,
     erase_ok, export_accepting, export_ok, identifiers, probe,
 };
+use crate::servers::wait_until;
 
 /// Builds a rule that removes the matching elements from `array`, or deletes the document if
 /// `array` is empty.
@@ -375,4 +376,55 @@ async fn hold_protects_shared_documents_but_not_the_elements_of_others() {
     assert_eq!(all_documents(&fixture, "mail").await.len(), 1);
     let chat = all_documents(&fixture, "chat").await.remove(0);
     assert_eq!(chat.get_array("members").unwrap().len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: MongoDB is a large program that `make setup` doesn't install"]
+async fn document_that_becomes_held_or_shared_after_the_check_remains() {
+    let fixture = MongoDbFixture::new().await;
+    let mails = fixture.collection("mail");
+    let rules = vec![rule("mail", "from", ""), rule("mail", "to", "")];
+    let connector = fixture.connector_for_target(&target(rules));
+    let guards = ErasureGuards {
+        held: &batch_with_email(BOB),
+        ..ErasureGuards::default()
+    };
+    let ada = batch_with_email(ADA);
+    let subjects = as_subjects(&ada);
+    for (change, reason) in [
+        (doc! {"to": BOB}, FailureReason::LegalHold),
+        (doc! {"from": [ADA, "c@x.y"]}, FailureReason::Refused),
+    ] {
+        mails.delete_many(doc! {}).await.unwrap();
+        let own = [
+            doc! {"_id": 1, "from": ADA},
+            doc! {"_id": 2, "from": [ADA, ADA]},
+        ];
+        mails.insert_many(own).await.unwrap();
+        // The check reads the earlier version, and the deletion waits for the commit.
+        let mut session = fixture.database().client().start_session().await.unwrap();
+        session.start_transaction().await.unwrap();
+        let update = mails.update_one(doc! {"_id": 1}, doc! {"$set": change});
+        update.session(&mut session).await.unwrap();
+        let commit = async {
+            wait_until("the deletion waits", async || {
+                let deletions = doc! {"currentOp": 1, "op": "remove"};
+                let running = fixture.admin_database().run_command(deletions).await;
+                !running.unwrap().get_array("inprog").unwrap().is_empty()
+            })
+            .await;
+            session.commit_transaction().await.unwrap();
+        };
+        let (erased, ()) = tokio::join!(connector.erase_guarded(&subjects, guards), commit);
+        let erased = erased.unwrap().remove(0).unwrap();
+        let remaining = all_documents(&fixture, "mail").await;
+        assert_eq!(
+            Vec::from_iter(remaining.iter().map(|d| d.get_i32("_id").unwrap())),
+            [1]
+        );
+        let presences = probe(&*connector, &ada, &[erased]).await.unwrap();
+        assert_eq!(presences, [Ok(Presence::Present)]);
+        let mut retried = connector.erase_guarded(&subjects, guards).await.unwrap();
+        assert_eq!(retried.remove(0).unwrap_err().reason, reason);
+    }
 }
