@@ -50,7 +50,7 @@ use serde_json::Value;
 use self::client::OpenSearchClient;
 use self::erase::{PendingSubject, RuleEraser};
 use self::indices::ResolvedIndices;
-use self::queries::{SubjectQuery, any_of, subject_query, subjects_per_query};
+use self::queries::{SubjectQuery, any_of, subject_query, subjects_within_limit};
 use self::shared_arrays::SharedArrayGuard;
 use self::validation::validate_rules;
 use crate::collateral_loss::CollateralLoss;
@@ -214,29 +214,34 @@ impl OpenSearchConnector {
 
     /// Fails the data subjects whose erasure would change a document that a held one's would change too,
     /// and resets their counts, so that nothing of theirs is erased.
+    ///
+    /// Returns for each rule the queries that its writes must exclude, because a document can change after this check.
     async fn guard_held_documents(
         &self,
         client: &OpenSearchClient,
         all_indices: &[ResolvedIndices],
         batch: &mut [BatchMember],
         guards: ErasureGuards<'_>,
-    ) -> Result<(), TargetError> {
-        for (held_rule, held_indices) in self.rules.iter().zip(all_indices) {
-            for held in held_filters(held_rule, held_indices, guards)? {
-                for (number, (rule, indices)) in self.rules.iter().zip(all_indices).enumerate() {
-                    // Removing one data subject's elements leaves those of another intact.
-                    let is_separate = rule.take_out.is_some() && held_rule.take_out.is_some();
-                    let overlaps = indices.names.iter().any(|n| held_indices.names.contains(n));
-                    if is_separate || !overlaps {
-                        continue;
-                    }
+    ) -> Result<Vec<Vec<Value>>, TargetError> {
+        let mut exclusions = Vec::new();
+        for (number, (rule, indices)) in self.rules.iter().zip(all_indices).enumerate() {
+            let mut held_rules = Vec::from_iter(self.rules.iter().zip(all_indices));
+            held_rules.retain(|(held_rule, held_indices)| {
+                // Removing one data subject's elements leaves those of another intact.
+                let is_separate = rule.take_out.is_some() && held_rule.take_out.is_some();
+                !is_separate && indices.names.iter().any(|n| held_indices.names.contains(n))
+            });
+            let mut excluded = Vec::new();
+            for (held_rule, held_indices) in &held_rules {
+                let filters = held_filters(held_rule, held_indices, guards, held_rules.len())?;
+                for held in &filters {
                     let queries: Vec<&Value> = batch
                         .iter()
                         .filter_map(|member| Some(&member.queries.get(number)?.filter))
                         .collect();
                     let primary_only = indices.segment_replication;
                     let counts = client
-                        .count(&rule.index, &queries, Some(&held), primary_only)
+                        .count(&rule.index, &queries, Some(held), primary_only)
                         .await?;
                     for (member, count) in batch.iter_mut().zip(counts) {
                         if count > 0 {
@@ -246,9 +251,12 @@ impl OpenSearchConnector {
                         }
                     }
                 }
+                // The server would reject a query with the others too.
+                excluded.extend(filters.into_iter().next());
             }
+            exclusions.push(excluded);
         }
-        Ok(())
+        Ok(exclusions)
     }
 
     /// Counts and then erases each data subject's documents, rule by rule.
@@ -262,7 +270,8 @@ impl OpenSearchConnector {
         let (mut batch, failures) = self.prepare_batch(&all_indices, subjects);
         self.count_documents(&client, &all_indices, &mut batch, Some(guards))
             .await?;
-        self.guard_held_documents(&client, &all_indices, &mut batch, guards)
+        let exclusions = self
+            .guard_held_documents(&client, &all_indices, &mut batch, guards)
             .await?;
         let rules = self.rules.iter().zip(&all_indices).enumerate();
         let (element_rules, document_rules): (Vec<_>, Vec<_>) =
@@ -288,6 +297,8 @@ impl OpenSearchConnector {
                 rule,
                 indices,
                 limits,
+                guards,
+                excluded: exclusions.get(rule_index).map_or(&[], Vec::as_slice),
             };
             let failed = eraser
                 .run(pending)
@@ -367,11 +378,13 @@ impl OpenSearchConnector {
     }
 }
 
-/// Returns queries that together match the held data subjects' documents of a rule.
+/// Returns queries that together match the held data subjects' documents of a rule. One from each of `rule_count`
+/// rules fits into the half of the server's limit on clauses that a batch leaves.
 fn held_filters(
     rule: &IndexErasure,
     indices: &ResolvedIndices,
     guards: ErasureGuards<'_>,
+    rule_count: usize,
 ) -> Result<Vec<Value>, TargetError> {
     let mut queries = Vec::new();
     for held in guards.held {
@@ -388,8 +401,7 @@ fn held_filters(
         queries.push(subject_query(rule, &indices.fields, &searchable)?);
     }
     let clauses = queries.iter().map(|query| query.address_clauses).max();
-    // The batch's own clauses count toward the server's limit too.
-    let size = subjects_per_query(rule, clauses.unwrap_or(0)).div_ceil(2);
+    let size = subjects_within_limit(rule, clauses.unwrap_or(0)).div_ceil(rule_count);
     let filters: Vec<&Value> = queries.iter().map(|query| &query.filter).collect();
     Ok(filters.chunks(size).map(any_of).collect())
 }

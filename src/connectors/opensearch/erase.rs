@@ -8,15 +8,18 @@
 
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::array_elements::{ElementCondition, removal_script};
 use super::client::OpenSearchClient;
 use super::indices::ResolvedIndices;
 use super::queries::{SubjectQuery, any_of, merge_terms, subjects_per_query};
 use super::responses::ByQueryResult;
+use super::shared_arrays::SharedArrayGuard;
+use crate::collateral_loss::CollateralLoss;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::connector::ConnectorLimits;
+use domicile_erasure::guards::ErasureGuards;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Keeps each request within the response timeout.
@@ -41,6 +44,9 @@ pub struct RuleEraser<'a> {
     pub rule: &'a IndexErasure,
     pub indices: &'a ResolvedIndices,
     pub limits: &'a ConnectorLimits,
+    pub guards: ErasureGuards<'a>,
+    /// Queries for the documents that legal holds protect.
+    pub excluded: &'a [Value],
 }
 
 impl RuleEraser<'_> {
@@ -76,6 +82,9 @@ impl RuleEraser<'_> {
             .min(MAX_DOCS_PER_REQUEST);
         let (index, primary_only) = (&self.rule.index, self.indices.segment_replication);
         let mut query = any_of(&queries);
+        if !self.excluded.is_empty() {
+            query = json!({"bool": {"filter": [query], "must_not": self.excluded}});
+        }
         if let Some(max_indices) = self.indices.indices_per_scroll {
             query = self
                 .client
@@ -184,7 +193,34 @@ impl RuleEraser<'_> {
             }
             individually |= last_failure.is_some();
             tokio::time::sleep(RETRY_BACKOFF * stalled_attempts).await;
+            failed.extend(self.remove_sharing(&mut pending).await?);
         }
+        Ok(failed)
+    }
+
+    /// Removes the data subjects who now share a document, and returns their failures. The remaining documents
+    /// can be newer than the check before the first attempt.
+    async fn remove_sharing(
+        &self,
+        pending: &mut Vec<PendingSubject<'_>>,
+    ) -> Result<Vec<(usize, TargetError)>, TargetError> {
+        let guard = SharedArrayGuard {
+            client: self.client,
+            rule: self.rule,
+            indices: self.indices,
+            guards: self.guards,
+            loss: CollateralLoss::Documents,
+        };
+        let queries = Vec::from_iter(pending.iter().map(|subject| subject.query));
+        let mut counts = guard.count(&queries).await?.into_iter();
+        let mut failed = Vec::new();
+        pending.retain(|subject| match counts.next() {
+            Some(Err(refusal)) => {
+                failed.push((subject.position, refusal));
+                false
+            }
+            _ => true,
+        });
         Ok(failed)
     }
 

@@ -240,6 +240,12 @@ pub fn subjects_per_query(rule: &IndexErasure, address_clauses: usize) -> usize 
         // for another.
         return 1;
     }
+    subjects_within_limit(rule, address_clauses)
+}
+
+/// Returns how many data subjects' filters have at most [`MAX_CLAUSES`] together.
+#[must_use]
+pub fn subjects_within_limit(rule: &IndexErasure, address_clauses: usize) -> usize {
     (MAX_CLAUSES / (2 * (rule.fields.len() + rule.only.len()) + 1 + address_clauses)).max(1)
 }
 

@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use domicile::connectors::{ConnectorLimits, FailureReason, Presence};
+use domicile::erasure::guards::ErasureGuards;
 use domicile::requests::model::{Identifiers, Severity};
+use serde_json::json;
 
 use super::opensearch_fake::{FakeOpenSearch, ResponseOverride};
 use super::suite::{
@@ -313,4 +315,33 @@ async fn export_fails_if_scroll_ends_early() {
         .0
         .unwrap_err();
     assert_eq!(failure.reason, FailureReason::Protocol);
+}
+
+#[tokio::test]
+async fn deletion_excludes_held_documents_that_the_check_did_not_see() {
+    let fake = FakeOpenSearch::start(&[2]).await;
+    fake.override_responses(|request| {
+        let is_check = request.body.get("aggs").is_some() && request.body.get("query").is_some();
+        let nothing = json!({
+            "timed_out": false, "_shards": {"total": 2, "successful": 2, "failed": 0},
+            "aggregations": {"people": {"buckets": [{"doc_count": 0}]}},
+        });
+        is_check.then(|| (200, nothing.to_string()))
+    });
+    let guards = ErasureGuards {
+        held: &[subject_with_id(1)],
+        ..ErasureGuards::default()
+    };
+    let (connector, people) = (fake.connector(TEST_LIMITS), [subject_with_id(2)]);
+    let subjects = as_subjects(&people);
+    // The fake deletes nothing by such a query, as a server does if the document is held by then.
+    let results = connector.erase_guarded(&subjects, guards).await.unwrap();
+    assert!(results[0].is_err());
+    let mut deletions = fake.take_requests();
+    deletions.retain(|request| request.line.contains("_delete_by_query"));
+    let excluded = &deletions[0].body["query"]["bool"]["must_not"];
+    assert_eq!(
+        excluded,
+        &json!([{"bool": {"filter": [{"terms": {"id": [1]}}]}}])
+    );
 }
