@@ -1,8 +1,9 @@
 //! Finds the table of accounts from a SQL target's rules and keys. Derives the lookups for a workflow without
 //! `spec.resolve`, and reports rules that search by only a part of an account's key. Only
-//! [`ambiguity`] performs I/O.
+//! [`ambiguity`] and `mismatch` perform I/O.
 
 pub mod ambiguity;
+mod mismatch;
 pub(crate) mod qualified_ids;
 
 use std::collections::BTreeMap;
@@ -36,6 +37,24 @@ fn is_own_id(table: &Table, column: &str) -> bool {
     is_generic(column) || is_named_after(column, &table.name)
 }
 
+/// Returns whether a rule selects at most one row for each value.
+fn is_unique_search(table: &Table, rule: &TableErasure) -> bool {
+    let key = identifying_columns(table, &table.primary_key);
+    let mut searched = rule.columns.keys().filter_map(|name| table.column(name));
+    searched.any(|column| column.unique)
+        || !key.is_empty() && key.iter().all(|name| rule.columns.contains_key(*name))
+}
+
+/// Returns whether a rule shows that a table has one row for each account, whatever their names are. A
+/// table with one row for each address, such as a mailing list, cannot tell whose the address is.
+fn is_account_key(reach: &Reach<'_>, table: &Table, rule: &TableErasure) -> bool {
+    let is_address = |column: &Column| column.is_email() || column.is_phone();
+    let columns = || rule.columns.keys();
+    is_unique_search(table, rule)
+        && columns().any(|name| is_own_column(reach, table, name))
+        && !columns().any(|name| table.column(name).is_some_and(is_address))
+}
+
 /// Returns the table that has one row for each account. In any other, a person may have many rows.
 fn account_table<'a>(reach: &Reach<'a>) -> Option<&'a Table> {
     let tables = reach.schema.tables.iter();
@@ -49,8 +68,12 @@ fn account_table<'a>(reach: &Reach<'a>) -> Option<&'a Table> {
                 .iter()
                 .any(|column| table.primary_key.contains(column) && is_own_id(table, column));
             let has_people = !own.is_empty() && table.holds_people();
+            let has_key = rules.iter().any(|rule| is_account_key(reach, table, rule));
+            let has_contact = table.columns.iter().any(|c| table.is_own_contact(c));
+            let is_account = has_key && has_contact;
             // The name of an archive or a history extends that of its original.
-            (has_id || has_people).then_some(((!has_people, !has_id, table.name.len()), table))
+            let rank = (!has_people, !is_account, !has_id, table.name.len());
+            (has_id || has_people || has_key).then_some((rank, table))
         });
     ranked.min_by_key(|(rank, _)| *rank).map(|(_, table)| table)
 }
@@ -124,7 +147,9 @@ fn lookups_in(reach: &Reach<'_>, table: &Table, derived: &DerivedLookup) -> Vec<
         searches.push((rule.columns.clone(), rule.compare.clone()));
     }
     // Other rules search by an address that the account has too, and could find another person by it.
-    if id_rule.is_some_and(|rule| rule.columns.len() == 1) && table.holds_people() {
+    if id_rule.is_some_and(|rule| {
+        rule.columns.len() == 1 && (table.holds_people() || is_account_key(reach, table, rule))
+    }) {
         for address in &derived.addresses {
             let is_searched = rules
                 .iter()

@@ -1,9 +1,13 @@
 //! Stops an erasure or an export whose identifiers select several accounts where no lookup has let staff
-//! choose: in a further SQL target, in the tenants of a schema pattern, or by an ID that is not unique.
+//! choose: in a further SQL target, in the tenants of a schema pattern, by an ID that is not unique, or in a table
+//! that has no row for each account.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{account_table, identifying_columns, searching_rules};
+use super::mismatch::RulePair;
+use super::{
+    account_table, identifying_columns, is_account_key, is_unique_search, searching_rules,
+};
 use crate::connector::{Connector, Subject};
 use crate::reach::Reach;
 use crate::schema::{Column, Table, TypeClass};
@@ -21,6 +25,8 @@ pub struct AccountRules {
     table: String,
     has_pattern: bool,
     searches: Vec<Search>,
+    /// The pairs of rules, for any table, whose identifiers `searches` do not compare.
+    pairs: Vec<RulePair>,
 }
 
 /// One rule for one table, as a query for the primary keys of its rows.
@@ -52,8 +58,7 @@ impl Search {
         }
         let searched = || rule.columns.keys().filter_map(|name| table.column(name));
         Some(Self {
-            is_unique: searched().any(|column| column.unique)
-                || key.iter().all(|name| rule.columns.contains_key(*name)),
+            is_unique: is_unique_search(table, rule),
             is_global: searched().any(|column| {
                 column.is_email() || column.is_phone() || column.class() == TypeClass::Uuid
             }),
@@ -97,16 +102,27 @@ fn is_ambiguous(selections: &BTreeMap<&Option<String>, Selection>) -> bool {
 
 impl AccountRules {
     pub(crate) fn new(reach: &Reach<'_>) -> Self {
-        let Some(accounts) = account_table(reach).filter(|table| table.holds_people()) else {
-            return Self::default();
+        let mut pairs = RulePair::find_all(reach);
+        let has_accounts = |table: &&Table| {
+            let rules = searching_rules(reach, table);
+            table.holds_people() || rules.iter().any(|rule| is_account_key(reach, table, rule))
+        };
+        let Some(accounts) = account_table(reach).filter(has_accounts) else {
+            return Self {
+                pairs,
+                ..Self::default()
+            };
         };
         let name = reach.name(accounts);
-        let mut searches = Vec::new();
+        let mut searches: Vec<Search> = Vec::new();
         for table in reach.schema.tables.iter().filter(|t| reach.name(t) == name) {
             let rules = searching_rules(reach, table).into_iter();
             searches.extend(rules.filter_map(|rule| Search::new(table, rule)));
         }
+        let searched = BTreeSet::from_iter(searches.iter().flat_map(Search::names));
+        pairs.retain(|pair| !pair.names().all(|name| searched.contains(name)));
         Self {
+            pairs,
             has_pattern: name != accounts.name,
             table: name,
             searches,
@@ -148,15 +164,61 @@ impl AccountGuard<'_> {
         connector: &dyn Connector,
         subjects: &[Subject<'_>],
     ) -> Result<Vec<Option<TargetError>>, TargetError> {
+        let mut errors = self.count_accounts(connector, subjects).await?;
+        for pair in &self.rules.pairs {
+            if self.is_accepted(&pair.table) || self.is_resolved(pair) {
+                continue;
+            }
+            let (mut indexes, mut batch) = (Vec::new(), Vec::new());
+            for (index, subject) in subjects.iter().enumerate() {
+                if pair.applies_to(subject.identifiers) {
+                    indexes.push(index);
+                    batch.push(*subject);
+                }
+            }
+            if batch.is_empty() {
+                continue;
+            }
+            let mismatches = pair.find_mismatches(connector, &batch).await?;
+            for (index, mismatch) in indexes.into_iter().zip(mismatches) {
+                match mismatch {
+                    Ok(false) => continue,
+                    Ok(true) => errors.insert(index, several_accounts_error(&pair.table)),
+                    Err(error) => errors.insert(index, error),
+                };
+            }
+        }
+        Ok((0..subjects.len())
+            .map(|index| errors.remove(&index))
+            .collect())
+    }
+
+    fn is_accepted(self, table: &str) -> bool {
+        let accepted = self.workflow.accepted_omissions_of(self.target);
+        accepted.contains(&omission_name(table).as_str())
+    }
+
+    /// Returns whether `spec.resolve` has shown that a pair's identifiers are one person's.
+    fn is_resolved(self, pair: &RulePair) -> bool {
+        self.workflow.resolve.as_ref().is_some_and(|lookup| {
+            let known = Vec::from_iter(lookup.columns.values().chain(lookup.yields.keys()));
+            pair.names().all(|name| known.contains(&name))
+        })
+    }
+
+    /// Searches the table of accounts. Returns the errors by the positions of their data subjects.
+    async fn count_accounts(
+        self,
+        connector: &dyn Connector,
+        subjects: &[Subject<'_>],
+    ) -> Result<BTreeMap<usize, TargetError>, TargetError> {
         let Self {
             rules,
             workflow,
             target,
         } = self;
-        let omission = format!("{SEVERAL_ACCOUNTS} {}", rules.table);
-        let accepted = workflow.accepted_omissions_of(target);
-        if rules.searches.is_empty() || accepted.contains(&omission.as_str()) {
-            return Ok(vec![None; subjects.len()]);
+        if rules.searches.is_empty() || self.is_accepted(&rules.table) {
+            return Ok(BTreeMap::new());
         }
         let is_copy = workflow.resolve_copies.iter().any(|name| name == target);
         let lookup = workflow.lookup_scope();
@@ -200,20 +262,23 @@ impl AccountGuard<'_> {
                 }
             }
         }
-        let message = format!(
-            "the identifiers select several accounts in {}. If one is mistyped, submit a corrected request and supersede this one. \
-             Otherwise, change the other people's accounts so that they no longer match, and retry. If such rows are always one \
-             person's, accept the omission `{omission}`",
-            rules.table
-        );
         for (index, _) in selections.iter().filter(|(_, s)| is_ambiguous(s)) {
-            errors.insert(
-                *index,
-                TargetError::new(FailureReason::Identifier, message.clone()),
-            );
+            errors.insert(*index, several_accounts_error(&rules.table));
         }
-        Ok((0..subjects.len())
-            .map(|index| errors.remove(&index))
-            .collect())
+        Ok(errors)
     }
+}
+
+fn omission_name(table: &str) -> String {
+    format!("{SEVERAL_ACCOUNTS} {table}")
+}
+
+fn several_accounts_error(table: &str) -> TargetError {
+    let message = format!(
+        "the identifiers select several accounts in {table}. If one is mistyped, submit a corrected request and supersede this one. \
+         Otherwise, change the other people's accounts so that they no longer match, and retry. If such rows are always the \
+         requester's, accept the omission `{}`",
+        omission_name(table)
+    );
+    TargetError::new(FailureReason::Identifier, message)
 }

@@ -376,3 +376,58 @@ async fn only_an_address_may_select_accounts_of_several_tenants() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn address_with_another_persons_id_is_noticed_whatever_the_table_is_called() {
+    let rows = "(1, 'ana@mail.example'), (2, 'ben@mail.example')";
+    let schema = format!(
+        "CREATE TABLE kunde (knr int PRIMARY KEY, mail varchar(40)); INSERT INTO kunde VALUES {rows}; \
+         CREATE TABLE abzug (knr int, mail varchar(40)); INSERT INTO abzug VALUES {rows}, {rows}, \
+           (2, 'Ben@mail.example'), (3, NULL), (NULL, 'guest@mail.example'), (4, 'old@mail.example'); \
+         CREATE TABLE brief (knr int, mail varchar(40)); INSERT INTO brief VALUES \
+           (1, 'ben@mail.example'), (1, 'cy@mail.example'), (3, 'ana@mail.example'), (4, 'ana@mail.example'); \
+         CREATE TABLE korb (id int PRIMARY KEY); CREATE TABLE verteiler (mail varchar(40) PRIMARY KEY)"
+    );
+    let by_id = |table: &str| format!("{{table: {table}, where: {{knr: customerId}}}}");
+    let by_email = |table: &str| format!("{{table: {table}, where: {{mail: email}}}}");
+    let requests = json!([
+        {"email": "Ana@mail.example", "customerId": "1"},
+        {"email": "ana@mail.example", "customerId": "2"},
+        {"email": "guest@mail.example", "customerId": "3"},
+        {"email": "new@mail.example", "customerId": "4"},
+    ]);
+    let lookup_at = |target| json!({"derivedLookup": {"target": target, "addresses": ["email"]}});
+    let accepted = json!({"target": "shop", "omission": "several accounts in abzug", "reason": "NoPersonalData"});
+    for fixture in SqlFixture::both(&schema).await {
+        if !matches!(fixture, SqlFixture::PostgreSql(_)) {
+            // MySQL's connector erases only from tables with a primary key.
+            for table in ["abzug", "brief"] {
+                let sql = format!("ALTER TABLE {table} ADD n int AUTO_INCREMENT PRIMARY KEY");
+                fixture.execute(&sql).await;
+            }
+        }
+        for (table, settings, expected) in [
+            ("kunde", lookup_at("another"), "-x--"),
+            ("abzug", lookup_at("shop"), "-x--"),
+            ("abzug", json!({"acceptedOmissions": [accepted]}), "----"),
+            ("brief", lookup_at("shop"), "----"),
+        ] {
+            let rules = format!("{}, {}", by_id(table), by_email(table));
+            let marks = mark_ambiguous(&fixture, &rules, settings, requests.clone());
+            assert_eq!(marks.await, expected, "{table}");
+        }
+        for table in ["kunde", "verteiler"] {
+            let cart = "{table: korb, where: {id: customerId}}";
+            let rules = format!("erase: [{cart}, {}, {}]", by_id("kunde"), by_email(table));
+            let (target, _) = fixture.target(&rules);
+            let derived = DerivedLookup::for_targets(std::slice::from_ref(&target)).unwrap();
+            let schema = fixture.connector(&target).read_schema().await.unwrap();
+            let lookups = derive_lookups(&schema, target.table_rules(), &derived).unwrap();
+            let lookups = lookups
+                .iter()
+                .map(|l| json!([l.table, l.columns, l.yields]));
+            let expected = json!([["kunde", {"mail": "email"}, {"customerId": "knr"}]]);
+            assert_eq!(lookups.collect::<Value>(), expected, "{rules}");
+        }
+    }
+}
