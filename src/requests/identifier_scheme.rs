@@ -21,6 +21,18 @@ pub fn is_id_name(name: &str) -> bool {
     name.to_lowercase().ends_with("id")
 }
 
+/// Returns whether a value is a phone number in the format of E.164.
+fn is_international_number(value: &str) -> bool {
+    value.strip_prefix('+').is_some_and(|digits| {
+        (8..=15).contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_digit())
+    })
+}
+
+/// A UUID of another version can be derived from a number that two data subjects have.
+fn is_random_uuid(value: &str) -> bool {
+    Uuid::try_parse(value).is_ok_and(|uuid| matches!(uuid.get_version_num(), 4 | 7))
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct IdentifierScheme {
     /// The current name of each renamed identifier, by its former name.
@@ -135,20 +147,26 @@ impl IdentifierScheme {
         std::iter::once(name).chain(former.map(|(from, _)| from.as_str()))
     }
 
-    /// Returns the names under which a value may have been hashed. An email address is the same mailbox
-    /// under every name that can hold one. Equal IDs under two names are usually two data subjects.
+    /// Returns the names under which a value may have been hashed. An email address, an international phone
+    /// number and a random UUID mean the same under every name that can hold them. Other equal values under
+    /// two names are usually two data subjects.
     #[must_use]
     pub fn names_of_value<'a>(&'a self, name: &'a str, value: &str) -> BTreeSet<&'a str> {
         let mut names: BTreeSet<&str> = self.names(name).collect();
+        let others = self.known_names.iter().map(String::as_str);
+        // A lookup hashes each combination of the names of a composite key's parts.
+        let is_single = |name: &str| {
+            let mut composites = self.unique_sets.iter().filter(|set| set.len() > 1);
+            !composites.any(|set| set.iter().any(|part| part == name))
+        };
         if is_email_address(value) {
-            let can_hold_address =
-                |name: &&str| !self.account_ids.contains(*name) && !self.ignores_punctuation(name);
             names.extend(
-                self.known_names
-                    .iter()
-                    .map(String::as_str)
-                    .filter(can_hold_address),
+                others.filter(|n| !self.account_ids.contains(*n) && !self.ignores_punctuation(n)),
             );
+        } else if is_international_number(value) {
+            names.extend(others.filter(|n| !self.account_ids.contains(*n)));
+        } else if is_random_uuid(value) && is_single(name) {
+            names.extend(others.filter(|n| is_single(n)));
         }
         names
     }

@@ -157,3 +157,28 @@ async fn holds_and_opt_outs_follow_an_address_under_another_name() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn opt_outs_follow_only_values_that_mean_one_person_under_any_name() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        fixture.kube.grant("ada", &["create", "lookup"]);
+        let mut workflow = fixture.workflow();
+        workflow.identifiers.extend(["first".to_owned(), "second".to_owned()]);
+        std::fs::write(fixture.path("workflow.json"), workflow.to_json().unwrap()).unwrap();
+        let gateway = fixture.start_gateway(&[]).await;
+        let mut ada = gateway.client("ada-token");
+        for (submitted, looked_up, is_same) in [
+            ("+14155550100", "+1 415 555 0100", true),
+            ("550e8400-e29b-41d4-a716-446655440000", "550E8400E29B41D4A716446655440000", true),
+            ("00000000-0000-0000-0000-000000000007", "00000000-0000-0000-0000-000000000007", false),
+            ("14155550199", "14155550199", false),
+        ] {
+            let opt_out = json!({"kind": "opt-out", "purposes": ["sale"], "identifiers": {"first": submitted}});
+            ada.submit(None, &opt_out).await.id();
+            let lookup = ada.post("/v1/lookups", &json!({"subjects": [{"second": looked_up}]})).await;
+            assert_eq!(lookup.body["results"][0]["optedOut"] == json!(["sale"]), is_same, "{submitted}: {}", lookup.body);
+        }
+    })
+    .await;
+}
