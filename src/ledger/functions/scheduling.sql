@@ -37,9 +37,13 @@ $$;
 CREATE OR REPLACE FUNCTION ledger.add_missing_steps(request_ids uuid[]) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT ledger.recheck_skipped_targets(request_ids);
-    INSERT INTO ledger.step AS s (request, queue, state, deadline, received_at)
+    INSERT INTO ledger.step AS s (request, queue, state, deadline, received_at, erasure)
     SELECT r.id, ledger.ensure_operation_queue(t.queue, ledger.operation_of(r.kind)),
-           CASE WHEN ledger.may_start(r, t.name) THEN 'ready' ELSE 'parked' END, r.deadline, r.received_at
+           CASE WHEN ledger.may_start(r, t.name) THEN 'ready' ELSE 'parked' END, r.deadline, r.received_at,
+           -- A target that has moved to other regions has a new queue, but a late rule shows only in the earlier erasures.
+           (SELECT ledger.erasure_evidence(former) FROM ledger.step former
+            WHERE former.request = r.id AND former.evidence ? 'erased' AND (SELECT q.target FROM ledger.queue q WHERE q.id = former.queue) = t.name
+            ORDER BY former.finished_at DESC LIMIT 1)
     FROM ledger.request r CROSS JOIN ledger.target t
     WHERE r.id = ANY (request_ids) AND ledger.is_step_missing(r.id, t)
     ON CONFLICT (request, queue) DO UPDATE

@@ -65,6 +65,30 @@ async fn settle_next_step(fixture: &LedgerFixture, target: &str, erasure: Eviden
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn step_repeated_at_a_moved_target_has_the_earlier_erasures() {
+    with_timeout(async {
+        let mut targets = [redis_target(&["a"]), target("b", &[REGION])];
+        let fixture = LedgerFixture::with_targets(&targets).await;
+        fixture.submit(&unique_deletion(false), &targets).await;
+        let first = claim_steps(&fixture.worker, "a", 1).await;
+        fixture
+            .report_result(done_result(&first[0], &targets[0], true))
+            .await;
+        targets[0] = Target {
+            system: redis_target(&["a", "b"]).system,
+            ..target("a", &[REGION, "there"])
+        };
+        fixture.worker.publish_targets(2, &targets).await.unwrap();
+        assert_eq!(fixture.finish_steps("b", Some(false)).await, 1);
+        let second = claim_steps(&fixture.worker, "a", 1).await;
+        assert_ne!(second[0].step.queue, first[0].step.queue);
+        let prior = second[0].prior_evidence.as_ref().unwrap();
+        assert_eq!(prior.erasures(), erasure_evidence(true).erasures());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repeats_finished_step_when_target_rules_change() {
     with_timeout(async {
         let fixture = LedgerFixture::new().await;
