@@ -84,7 +84,7 @@ CREATE TABLE ledger.closed (
     source text,
     -- A digest of the reduced steps, by which reports group requests. Null until backfilled.
     outcome_key bytea,
-    -- True for a deletion that retained all data that it found. Otherwise null.
+    -- True for a deletion that retained all data that it found, or was superseded before it erased any. Otherwise null.
     kept_everything boolean,
     submitter text,
     PRIMARY KEY (id),
@@ -491,13 +491,19 @@ CREATE TABLE ledger.residue_check (
     first_checked_at timestamp with time zone NOT NULL DEFAULT now(),
     -- The times, from gone_before on, before which the store has confirmed the cleanup of its files.
     cleanups timestamp with time zone[] NOT NULL DEFAULT '{}'::timestamp with time zone[],
-    -- A whole hour. No copy remains of data that was erased before it. Null until the first cleanup.
+    -- A whole hour. The place has no copy of data that was erased before it. Null until that is known.
     gone_before timestamp with time zone,
     cause text NOT NULL DEFAULT ''::text,
     -- With last_request, the last closed request whose dates were collected.
     last_closed_at timestamp with time zone NOT NULL DEFAULT '-infinity'::timestamp with time zone,
     last_request uuid NOT NULL DEFAULT '00000000-0000-0000-0000-000000000000'::uuid,
-    PRIMARY KEY (target)
+    place text NOT NULL DEFAULT 'store'::text,
+    -- How long the place keeps erased data, as of read_at. Null for a store, or if no limit is known.
+    period interval,
+    read_at timestamp with time zone,
+    -- When a worker found that the target no longer has this place.
+    ended_at timestamp with time zone,
+    PRIMARY KEY (target, place)
 );
 
 CREATE TABLE ledger.residue_date (
@@ -505,8 +511,9 @@ CREATE TABLE ledger.residue_date (
     -- An hour with erasures that gone_before has not passed. until is the earliest of their dates.
     erased_in timestamp with time zone NOT NULL,
     until timestamp with time zone NOT NULL,
-    PRIMARY KEY (target, erased_in),
-    FOREIGN KEY (target) REFERENCES ledger.residue_check(target)
+    place text NOT NULL DEFAULT 'store'::text,
+    PRIMARY KEY (target, place, erased_in),
+    FOREIGN KEY (target, place) REFERENCES ledger.residue_check(target, place)
 );
 
 CREATE TABLE ledger.response_tracking (
@@ -523,6 +530,17 @@ CREATE TABLE ledger.revision (
     coordinated boolean NOT NULL DEFAULT false,
     PRIMARY KEY (singleton),
     CHECK (singleton)
+);
+
+CREATE TABLE ledger.rule_set (
+    target text NOT NULL,
+    -- The SHA-256 of digests, which can be too long for an index.
+    hash bytea NOT NULL,
+    -- The ruleDigests that the evidence of an erasure under these rules has.
+    digests text NOT NULL,
+    -- No erasure was claimed under these rules after this time.
+    used_until timestamp with time zone NOT NULL,
+    PRIMARY KEY (target, hash)
 );
 
 CREATE TABLE ledger.scan_finding (
@@ -613,6 +631,8 @@ CREATE TABLE ledger.step (
     row_keys text,
     -- The positions of the collections, records and files that staff left out of the export.
     excluded_items bigint[],
+    -- When the step was last claimed. A failover may have lost a later claim.
+    claimed_at timestamp with time zone,
     PRIMARY KEY (request, queue),
     FOREIGN KEY (request) REFERENCES ledger.request(id),
     CHECK (state = ANY (ARRAY['parked'::text, 'ready'::text, 'leased'::text, 'waiting'::text, 'done'::text])),
