@@ -156,7 +156,7 @@ pub fn polymorphic_id_finding<'n>(
         "the rule for {container} matches on {field}, which holds the IDs of several entity types, so it also erases unrelated documents that \
          have the same ID. Add `only: {{{type_field}: …}}` to the rule, with the value of {type_field} that denotes a data subject"
     );
-    Some(Finding::new(Severity::Omission, message).with_object(format!("{container}.{field}")))
+    Some(Finding::overreach(format!("{container}.{field}"), message))
 }
 
 #[cfg(test)]

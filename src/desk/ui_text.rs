@@ -451,7 +451,7 @@ pub fn describe_blocker(target: Option<&str>, reason: &str, detail: Option<&str>
             CONTACT_WORKFLOW_ADMIN,
         ),
         "rules-leave-out" if has_target => (
-            format!("deletions in {target} are paused because the workflow's rules do not cover linked data"),
+            format!("requests in {target} are paused because the workflow's rules miss linked data or could reach other people"),
             CONTACT_WORKFLOW_ADMIN,
         ),
         "rules-leave-out" => (

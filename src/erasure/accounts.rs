@@ -14,7 +14,7 @@ use crate::schema::{Column, Schema, Table, TableKind, TypeClass};
 use crate::table_name_matching::{entity_name, is_generic, is_named_after, is_row_id};
 use domicile_api::rights_targets::{Resolution, TableErasure};
 use domicile_api::schema_pattern::SchemaPattern;
-use domicile_requests::model::{Finding, Severity};
+use domicile_requests::model::Finding;
 use domicile_requests::resolution::derived::{AccountKey, DerivedLookup};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -220,11 +220,7 @@ pub(crate) fn check_partial_keys(reach: &Reach<'_>) -> Vec<Finding> {
                 searched.join(", "),
                 missing.join(", ")
             );
-            findings.push(Finding {
-                blocks_erasure: true,
-                ..Finding::new(Severity::Omission, detail)
-                    .with_object(format!("partial key of {name}"))
-            });
+            findings.push(Finding::overreach(format!("partial key of {name}"), detail));
         }
     }
     findings

@@ -110,7 +110,7 @@ pub fn findings(graph: &RuleGraph<'_>, columns: &ColumnsByTable) -> Vec<Finding>
 }
 
 /// Adds omissions to `findings`. One about an object that is already reported only makes the earlier one
-/// block erasures, if it does.
+/// block what it does.
 pub fn merge_omissions(findings: &mut Vec<Finding>, omissions: impl IntoIterator<Item = Finding>) {
     let named = findings
         .iter()
@@ -122,7 +122,7 @@ pub fn merge_omissions(findings: &mut Vec<Finding>, omissions: impl IntoIterator
             .entry(omission.name().to_owned())
             .or_insert(findings.len());
         match findings.get_mut(position) {
-            Some(earlier) => earlier.blocks_erasure |= omission.blocks_erasure,
+            Some(earlier) => earlier.absorb(&omission),
             None => findings.push(omission),
         }
     }

@@ -4,7 +4,7 @@
 //! A rule that matches such a column without filtering on the discriminator also erases unrelated
 //! rows, such as those of a product that has the same ID as the customer.
 
-use domicile_requests::model::{Finding, Severity};
+use domicile_requests::model::Finding;
 
 /// Name suffixes of ID columns.
 const ID_SUFFIXES: [&str; 4] = ["uuid", "id", "pk", "key"];
@@ -69,7 +69,7 @@ pub fn missing_filter_finding(table: &str, column: &str, discriminator: &str) ->
          unrelated rows, such as those of a product with the same ID. Add `only: {{{discriminator}: …}}` to the rule, with the value that {discriminator} \
          has for data subjects"
     );
-    Finding::new(Severity::Omission, detail).with_object(format!("{table}.{column}"))
+    Finding::overreach(format!("{table}.{column}"), detail)
 }
 
 #[cfg(test)]

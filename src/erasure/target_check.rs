@@ -213,22 +213,21 @@ fn check_join_types(reach: &Reach<'_>) -> Option<Finding> {
 }
 
 fn summarize_excess(findings: &mut Vec<Finding>) {
-    let (mut count, mut blocks_erasure) = (0, false);
+    let (mut count, mut summary) = (0, Finding::new(Severity::Omission, ""));
     findings.retain(|finding| {
         let is_undeclared = finding.severity == Severity::Omission && finding.declared.is_none();
         count += usize::from(is_undeclared);
-        blocks_erasure |= count > MAX_UNDECLARED && finding.blocks_erasure;
+        if count > MAX_UNDECLARED {
+            summary.absorb(finding);
+        }
         !is_undeclared || count <= MAX_UNDECLARED
     });
     if count > MAX_UNDECLARED {
-        let detail = format!(
+        summary.detail = format!(
             "{} more omissions are not listed: complete the data map with `kubectl domicile discover --update`",
             count - MAX_UNDECLARED
         );
-        findings.push(Finding {
-            blocks_erasure,
-            ..Finding::new(Severity::Omission, detail)
-        });
+        findings.push(summary);
     }
 }
 

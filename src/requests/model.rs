@@ -393,6 +393,13 @@ pub struct Finding {
         skip_serializing_if = "std::ops::Not::not"
     )]
     pub blocks_erasure: bool,
+    /// Whether it starts no export either, because that could disclose other people's data.
+    #[serde(
+        default,
+        rename = "blocksExport",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub blocks_export: bool,
     /// The data map's statement about the omission, which accepts it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub declared: Option<Acceptance>,
@@ -411,9 +418,26 @@ impl Finding {
             about: None,
             detail: detail.into(),
             blocks_erasure: false,
+            blocks_export: false,
             declared: None,
             suspected: false,
         }
+    }
+
+    /// Creates the omission for a rule that can select other people's data.
+    #[must_use]
+    pub fn overreach(object: impl Into<String>, detail: impl Into<String>) -> Self {
+        Self {
+            blocks_erasure: true,
+            blocks_export: true,
+            ..Self::new(Severity::Omission, detail).with_object(object)
+        }
+    }
+
+    /// Makes this finding block whatever `other` does, which it stands for.
+    pub fn absorb(&mut self, other: &Self) {
+        self.blocks_erasure |= other.blocks_erasure;
+        self.blocks_export |= other.blocks_export;
     }
 
     /// Returns the name by which the omission is accepted: the object's name, or else `detail`,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::schema::Column;
 use crate::table_name_matching::is_row_id;
 use domicile_api::rights_targets::TableErasure;
-use domicile_requests::model::{Finding, Severity};
+use domicile_requests::model::Finding;
 use domicile_requests::workflow_file::{System, Target};
 
 /// Returns the identifier of a rule's own ID, and those that the rule needs beside it.
@@ -52,11 +52,7 @@ pub(crate) fn check(target: &Target, all_targets: &[Target]) -> Vec<Finding> {
                  with that value: add {qualifier} to the rule. If the value means only one person here, accept this omission",
                 other.name
             );
-            let finding = Finding {
-                blocks_erasure: true,
-                ..Finding::new(Severity::Omission, detail).with_object(format!("partial key {id}"))
-            };
-            findings.insert(id, finding);
+            findings.insert(id, Finding::overreach(format!("partial key {id}"), detail));
         }
     }
     findings.into_values().collect()

@@ -34,13 +34,15 @@ BEGIN
     ELSIF claimed_operation = 'erase' THEN
         -- Placing a hold takes this lock exclusively, so a claim either precedes the hold or sees it.
         PERFORM pg_advisory_xact_lock_shared(hashtext('ledger.legal_hold'));
-        IF ledger.block_erasures(target_name, digest) THEN
+        IF ledger.block_steps(target_name, 'erase', digest) THEN
             RETURN;
         END IF;
         PERFORM ledger.recheck_export_waits();
         -- Look past the deletions that wait for a lookup, or they would keep the others from being picked.
         SELECT min(a.received_at), (min(ARRAY[a.id]))[1] INTO received_before, id_before
         FROM ledger.first_unresolved_accesses() a WHERE EXISTS (SELECT FROM ledger.unresolved_access);
+    ELSIF claimed_operation = 'export' AND ledger.block_steps(target_name, 'export', digest) THEN
+        RETURN;
     END IF;
 
     -- First make due steps ready again, so that they are claimed in deadline order. An expired lease counts as a

@@ -52,26 +52,29 @@ BEGIN
 END
 $$;
 
--- Returns whether erasures at a target must wait, because they would remove the only link to rows that the rules omit,
--- or other people's data.
--- If so, records that as the failure of its erasure queues. The wait lasts until two minutes after the rules change,
+-- Returns whether the erasures or the exports at a target must wait, because they could reach other people's data, or
+-- would remove the only link to rows that the rules omit.
+-- If so, records that as the failure of the operation's queues. The wait lasts until two minutes after the rules change,
 -- since a worker may use the former rules for that long, unless the caller's rules `digest` is the new one.
-CREATE OR REPLACE FUNCTION ledger.block_erasures(target_name text, digest text) RETURNS boolean
+CREATE OR REPLACE FUNCTION ledger.block_steps(target_name text, blocked_operation text, digest text) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE explanation text;
+DECLARE
+    flag text := CASE blocked_operation WHEN 'erase' THEN 'blocksErasure' ELSE 'blocksExport' END;
+    noun text := CASE blocked_operation WHEN 'erase' THEN 'erasures' ELSE 'exports' END;
+    explanation text;
 BEGIN
-    SELECT 'erasures are on hold until the omission "' || o.name || '" is resolved; see the workflow''s RulesComplete condition '
+    SELECT noun || ' are on hold until the omission "' || o.name || '" is resolved; see the workflow''s RulesComplete condition '
            || 'for the cause and the remedy'
     INTO explanation FROM ledger.omission o
     WHERE o.target = target_name AND o.accepted IS NULL AND EXISTS (
         SELECT FROM ledger.finding f CROSS JOIN LATERAL jsonb_array_elements(f.findings) AS j (item)
-        WHERE f.target = target_name AND j.item ? 'blocksErasure' AND ledger.omission_name(j.item) = o.name)
+        WHERE f.target = target_name AND j.item ? flag AND ledger.omission_name(j.item) = o.name)
     ORDER BY o.name LIMIT 1;
     IF explanation IS NULL THEN
-        SELECT 'erasures resume within two minutes, once all workers use the changed rules'
+        SELECT noun || ' resume within two minutes, once all workers use the changed rules'
         INTO explanation FROM ledger.target t JOIN ledger.queue q ON q.target = t.name
         WHERE t.name = target_name AND (t.rules = digest) IS NOT TRUE AND t.rules_changed_at > now() - interval '2 minutes'
-          AND q.failure = 'rules-leave-out' AND q.failure_expires_at > t.rules_changed_at
+          AND q.operation = blocked_operation AND q.failure = 'rules-leave-out' AND q.failure_expires_at > t.rules_changed_at
         LIMIT 1;
     END IF;
     IF explanation IS NULL THEN
@@ -79,7 +82,7 @@ BEGIN
     END IF;
     -- Workers poll every second. Rewriting the row each time would be needless WAL.
     UPDATE ledger.queue q SET failure = 'rules-leave-out', detail = left(explanation, 500), failure_expires_at = now() + interval '20 seconds'
-    WHERE q.target = target_name AND q.operation = 'erase' AND coalesce(q.failure_expires_at < now() + interval '10 seconds', true);
+    WHERE q.target = target_name AND q.operation = blocked_operation AND coalesce(q.failure_expires_at < now() + interval '10 seconds', true);
     RETURN true;
 END
 $$;

@@ -62,7 +62,7 @@ async fn whatever_the_map_does_not_declare_is_an_omission() {
             fixture
                 .findings(&unfiltered)
                 .await
-                .contains(" versions.item_id ")
+                .contains(" versions.item_id! ")
         );
     }
 }

@@ -92,9 +92,8 @@ pub struct ReportBuilder {
     findings: BTreeMap<(Severity, &'static str), Vec<Finding>>,
     /// The objects that have already been reported as omissions.
     reported_objects: HashSet<String>,
-    /// The objects for which any finding blocks erasures, including a finding that was dropped as a
-    /// duplicate.
-    blocking_objects: HashSet<String>,
+    /// The findings that were dropped because their object had been reported. What they block still counts.
+    duplicates: HashMap<String, Vec<Finding>>,
     tenants: TenantSchemas,
 }
 
@@ -125,9 +124,6 @@ impl ReportBuilder {
             );
             finding.about = Some(name);
         }
-        if finding.blocks_erasure {
-            self.blocking_objects.extend(finding.about.clone());
-        }
         let group = self.findings.entry((finding.severity, kind)).or_default();
         let is_new = match &finding.about {
             Some(object) => self.reported_objects.insert(object.clone()),
@@ -135,6 +131,8 @@ impl ReportBuilder {
         };
         if is_new {
             group.push(finding);
+        } else if let Some(object) = finding.about.clone() {
+            self.duplicates.entry(object).or_default().push(finding);
         }
     }
 
@@ -155,27 +153,26 @@ impl ReportBuilder {
         let mut blocking_messages = BTreeMap::new();
         for ((severity, kind), mut group) in self.findings {
             for finding in &mut group {
-                finding.blocks_erasure = finding
-                    .about
-                    .as_ref()
-                    .is_some_and(|object| self.blocking_objects.contains(object));
+                let duplicates = finding.about.as_ref().and_then(|o| self.duplicates.get(o));
+                for duplicate in duplicates.into_iter().flatten() {
+                    finding.absorb(duplicate);
+                }
             }
             if severity == Severity::Blocking {
                 let details = group.iter().map(|finding| finding.detail.clone());
                 blocking_messages.insert(kind, details.collect());
             }
-            let more = group.len().saturating_sub(MAX_FINDINGS_PER_KIND);
-            let mut skipped = group.iter().skip(MAX_FINDINGS_PER_KIND);
-            let blocks_erasure = skipped.any(|finding| finding.blocks_erasure);
-            findings.extend(group.into_iter().take(MAX_FINDINGS_PER_KIND));
-            if more > 0 {
+            let skipped = group.split_off(group.len().min(MAX_FINDINGS_PER_KIND));
+            findings.extend(group);
+            if !skipped.is_empty() {
+                let more = skipped.len();
                 let detail = format!("{more} more findings are not listed (category: {kind})");
-                let summary = Finding::new(severity, detail);
+                let mut summary = Finding::new(severity, detail);
+                for finding in &skipped {
+                    summary.absorb(finding);
+                }
                 findings.push(match severity {
-                    Severity::Omission => Finding {
-                        blocks_erasure,
-                        ..summary.with_object(format!("more {kind}"))
-                    },
+                    Severity::Omission => summary.with_object(format!("more {kind}")),
                     Severity::Blocking | Severity::Advice => summary,
                 });
             }
