@@ -208,6 +208,8 @@ pub struct Manifest {
     pub has_phone_rule: bool,
     /// Whether the manifest has `spec.resolve`. The shortest one does not.
     pub has_lookup: bool,
+    /// The omissions at `target` that are accepted for the moment.
+    pub accepted: Vec<String>,
 }
 
 impl Manifest {
@@ -219,6 +221,7 @@ impl Manifest {
             covered_tables: Vec::new(),
             has_phone_rule: false,
             has_lookup: false,
+            accepted: Vec::new(),
         }
     }
 
@@ -278,12 +281,15 @@ impl Manifest {
         }
         let mut targets =
             vec![json!({"name": self.target, "type": "PostgreSQL", "postgresql": rules})];
-        let mut accepted = Vec::new();
+        let mut accepted = self.accepted.clone();
         if data.has_billing {
             let erase = json!([{"table": "payer", "where": {"customer_id": id}}, {"table": "receipt", "where": {"email": "email"}}]);
             targets.push(url_target(BILLING_DATABASE, json!({"erase": erase})));
-            accepted.push(json!({"target": self.target, "omission": "database billing", "reason": "ErasedSeparately"}));
+            accepted.push("database billing".into());
         }
+        let accepted = Vec::from_iter(accepted.iter().map(
+            |name| json!({"target": self.target, "omission": name, "reason": "ErasedSeparately"}),
+        ));
         let former: Vec<_> = self
             .former_ids
             .iter()

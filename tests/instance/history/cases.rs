@@ -19,6 +19,10 @@ const fn erase_after_approval(subject: Subject, given: Given) -> Event {
     Request(Kind::Deletion, subject, given, Approval::Needed)
 }
 
+const fn access(subject: Subject, given: Given) -> Event {
+    Request(Kind::Access, subject, given, Approval::NotNeeded)
+}
+
 const fn opt_out(subject: Subject, given: Given) -> Event {
     Request(Kind::OptOut, subject, given, Approval::NotNeeded)
 }
@@ -50,6 +54,10 @@ cases! {
     second_workflow_erases_nobody_whom_the_first_holds: [Hold(1), SecondWorkflow(1), erase(2, Given::AddressAndId)] => "1 3";
     second_workflow_accepts_no_hold_that_the_first_ignores: [SecondWorkflow(1)] => "1 2 3";
     rule_that_follows_an_erased_table_finds_its_rows: [AddTable(Link::ThroughPurchase), erase(1, Given::AddressAndId)] => "2 3";
+    rule_after_a_new_timeline_finds_its_rows: [AddTable(Link::ThroughPurchase), erase(1, Given::AddressAndId), Upgrade] => "2 3";
+    id_of_another_tenant_is_not_exported: [AddTable(Link::PartOfKey), access(1, Given::AddressAndId), RenameTarget] => "1 2 3";
+    export_after_a_cutover_spares_the_new_owner_of_an_address:
+        [access(1, Given::AddressAndId), ChangeAddress(1), TakeAddressOf(3, 1), Import] => "1 2 3";
 }
 
 cases! {

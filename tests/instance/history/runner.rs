@@ -2,6 +2,7 @@
 //! each event, `check` consults the oracle.
 
 mod check;
+mod remedies;
 mod requests;
 mod second_workflow;
 pub mod upgrade;
@@ -73,6 +74,8 @@ struct Runner {
     /// The ID with which each data subject signed up. Staff recognize it even once the account is erased.
     account_ids: BTreeMap<Subject, String>,
     has_reused_address: bool,
+    /// Whether the ledger has moved to a new timeline, after which it cannot know of every claim.
+    may_have_lost_claims: bool,
     hold_ids: BTreeMap<Subject, String>,
     recovery_point: Option<RecoveryPoint>,
     last_restore: Option<(BackupFixture, RecoveryPoint)>,
@@ -112,6 +115,10 @@ pub async fn run(history: &[Event], spare: &[Event]) -> Result<Summary, Failure>
             continue;
         }
         done.extend(history.get(position));
+        runner.may_have_lost_claims |= matches!(
+            event,
+            Event::Failover | Event::Upgrade | Event::Restore | Event::RestoreAgain
+        );
         // A failover interrupts the request before it.
         result = match applied {
             Ok(_) if done.len() < EVENTS && history.get(position + 1) == Some(&Event::Failover) => {
@@ -199,6 +206,7 @@ impl Runner {
             accounts: Vec::new(),
             account_ids: BTreeMap::new(),
             has_reused_address: false,
+            may_have_lost_claims: false,
             hold_ids: BTreeMap::new(),
             recovery_point: None,
             last_restore: None,
@@ -305,7 +313,10 @@ impl Runner {
             (Event::Request(kind, _, given, approval), [Some(account), ..]) => {
                 return self.submit(kind, account, given, approval).await;
             }
-            (Event::Review, _) => return Ok(self.review().await),
+            (Event::Review, _) => {
+                let has_reviewed = self.review().await;
+                return Ok(Box::pin(self.apply_remedies()).await? || has_reviewed);
+            }
             (Event::Hold(subject), [Some(account)]) if !self.oracle.held.contains(&subject) => {
                 self.place_hold(subject, account).await;
             }

@@ -43,6 +43,7 @@ impl Runner {
             && others.all(|step| !step["outcome"].is_null() || step["lastFailure"] == "legal-hold");
         awaits_cutover
             || waits_for_staff(request)
+            || self.needs_remedy(request)
             || view["waitingFor"] == "hold" && self.may_be_held(request.subject)
             || !view["waitingFor"].is_null() && self.awaits_export(request)
             || is_blocked && self.has_uncovered_tables()
