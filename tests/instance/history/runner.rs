@@ -101,8 +101,8 @@ pub async fn run(history: &[Event], spare: &[Event]) -> Result<Summary, Failure>
         Event::Hold(subject) | Event::MistypedHold(subject, _) => Some(Event::Release(*subject)),
         _ => None,
     });
-    // An approved request can ask for a selection of accounts, which takes a second review.
-    let ending = holds.chain([Event::CoverTables, Event::Review, Event::Review]);
+    // One request can need an approval, a selection of accounts, a remedy and a decision that nobody was found.
+    let ending = holds.chain([Event::CoverTables]).chain([Event::Review; 4]);
     let mut result = Ok(());
     let mut done: Vec<Event> = Vec::new();
     for (position, event) in history.iter().copied().chain(ending).enumerate() {
