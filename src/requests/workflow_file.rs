@@ -125,6 +125,9 @@ pub struct DataSharing {
     /// Set while another workflow erases the same data or may do so, which suspends erasures.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overlap: Option<Overlap>,
+    /// Whether another workflow accepts opt-outs for the same data, which lookups in this one miss.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_duplicate: bool,
     /// By target name. Only the operator reads them.
     pub locations: BTreeMap<String, TargetLocation>,
     /// The tables that other workflows erase in the database of a SQL target, by target name. Each is a

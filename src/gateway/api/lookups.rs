@@ -119,7 +119,8 @@ pub async fn look_up(
         complete_since: snapshot
             .complete_since
             .max(workflow.ledger_replacement.map(|r| r.at))
-            .max(workflow.sharing.duplicate_until),
+            .max(workflow.sharing.duplicate_until)
+            .max(workflow.sharing.has_duplicate.then_some(snapshot.as_of)),
         results: results.collect(),
     }))
 }

@@ -136,14 +136,22 @@ fn neighbor_tables(
     tables
 }
 
+/// Returns whether a workflow of the namespace accepts requests for the same data, even a suspended one.
+fn has_duplicate_in_namespace(observed: &ObservedState, own: &Claims) -> bool {
+    let neighbors = observed.neighbors.iter();
+    let local = neighbors.filter(|(key, _)| observed.is_in_namespace(&key.0));
+    let others = Vec::from_iter(local.flat_map(|(_, other)| other.all()));
+    shared(own.all(), &others).next().is_some()
+}
+
 fn describe(observed: &ObservedState, own: &Claims, adds_tables: bool) -> DataSharing {
     let has_new_rules = adds_tables || pending_check(observed).is_some();
     let neighbor_tables = neighbor_tables(observed, own, has_new_rules);
     let unchecked = (has_new_rules && !neighbor_tables.is_empty()).then_some(Overlap::Unchecked);
+    let overlap = find_conflict(observed, own).map(|conflict| conflict.overlap);
     DataSharing {
-        overlap: find_conflict(observed, own)
-            .map(|conflict| conflict.overlap)
-            .or(unchecked),
+        overlap: overlap.or(unchecked),
+        has_duplicate: overlap.is_some() || has_duplicate_in_namespace(observed, own),
         locations: observed.locations(observed.running_config().as_ref()),
         neighbor_tables,
         duplicate_until: None,

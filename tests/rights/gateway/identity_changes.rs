@@ -93,6 +93,13 @@ async fn holds_opt_outs_and_steps_keep_their_meaning() {
         assert_eq!(lookup["completeSince"], json!(replaced_at));
 
         drop(gateway);
+        workflow.sharing.has_duplicate = true;
+        let (gateway, mut client) = start_gateway(&fixture, &workflow).await;
+        let subjects = json!({"subjects": [{"customerId": "1"}]});
+        let beside_duplicate = post(&mut client, "/v1/lookups", subjects).await;
+        assert_eq!(beside_duplicate["completeSince"], beside_duplicate["asOf"]);
+
+        drop(gateway);
         lookup_is_incomplete_without_a_former_identifier(&fixture).await;
         hold_stops_the_first_request_under_a_new_hash_key(&fixture, &worker).await;
     })

@@ -129,6 +129,7 @@ fn update_running_config(observed: &ObservedState) -> Option<String> {
     let mut config = running.clone();
     let sharing = overlap::deployed_sharing(observed);
     config.sharing.overlap = sharing.overlap;
+    config.sharing.has_duplicate = sharing.has_duplicate;
     config.sharing.neighbor_tables = sharing.neighbor_tables;
     // These are unknown while the ledger's store is missing.
     config.sharing.duplicate_until =

@@ -134,6 +134,10 @@ fn second_workflow_is_suspended_from_its_start_if_it_erases_the_same_data() {
             [is_same; 2]
         );
         assert_eq!(
+            [&first, &second].map(|cluster| workflow_config(cluster).sharing.has_duplicate),
+            [is_same; 2]
+        );
+        assert_eq!(
             second.condition(READY).1 == reasons::WORKFLOWS_OVERLAP,
             is_same
         );
