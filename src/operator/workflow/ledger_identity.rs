@@ -5,7 +5,7 @@
 //! store has the same system identifier. It counts as a replacement only if it lacks the latest hold, as
 //! does a store that has lost commits in a failover. Does no I/O.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -52,6 +52,9 @@ pub struct LedgerRecord {
     /// The data that the workflow gave up while it had legal holds.
     #[serde(default, skip_serializing_if = "RecordedClaims::is_empty")]
     relinquished: RecordedClaims,
+    /// The value of `last_hold_at` when `relinquished` last changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    relinquished_hold_at: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     deleted_at: Option<Timestamp>,
     /// When the deletion completed. The workflow accepts opt-outs until then.
@@ -66,18 +69,35 @@ pub struct LedgerRecord {
     /// The [`predecessors`] without whose holds and opt-outs this one may run.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     accepted_overlaps: BTreeSet<String>,
+    /// The [`predecessors`] that suspend erasures until they are accepted, whatever becomes of them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pending_overlaps: BTreeSet<String>,
+    /// Whether the ledger has never had data, and is recorded only for `pending_overlaps`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_unused: bool,
 }
 
 /// A workflow that used to erase the same data.
+#[derive(Default)]
 struct Predecessor {
-    /// The result of [`predecessor_id`].
-    id: String,
+    is_duplicate: bool,
     /// When it stopped, if it was a duplicate. Only its opt-outs can then be missing.
     duplicate_until: Option<Timestamp>,
+    /// The ID that a deleted workflow has if it returns with the same holds.
+    id_after_return: Option<String>,
 }
 
-fn join_ids(predecessors: &[Predecessor], separator: &str) -> String {
-    Vec::from_iter(predecessors.iter().map(|other| other.id.as_str())).join(separator)
+/// By the result of [`deletion_id`] or [`hold_id`].
+type Predecessors = BTreeMap<String, Predecessor>;
+
+fn join_ids(predecessors: &Predecessors, separator: &str) -> String {
+    Vec::from_iter(predecessors.keys().map(String::as_str)).join(separator)
+}
+
+fn describe(predecessors: &Predecessors) -> String {
+    join_ids(predecessors, " and ")
+        .replace('@', ", deleted at ")
+        .replace('#', ", with a hold placed at ")
 }
 
 /// Returns when the workflow started to use its current ledger.
@@ -97,32 +117,36 @@ fn is_accepted(observed: &ObservedState, loss: &str) -> bool {
         .is_some_and(|value| value == loss)
 }
 
-fn own_claims(observed: &ObservedState) -> RecordedClaims {
-    RecordedClaims::new(observed.claims().desired, &observed.workflow.spec.targets)
-}
-
-/// Returns `[NAMESPACE/]NAME[@DELETED_AT]`.
-fn predecessor_id(
-    observed: &ObservedState,
-    key: &ObjectKey,
-    deleted_at: Option<Timestamp>,
-) -> String {
-    let (namespace, name) = key;
-    let time = deleted_at.map(|at| format!("@{at}")).unwrap_or_default();
-    match observed.is_in_namespace(&key.0) {
-        true => format!("{name}{time}"),
-        false => format!("{namespace}/{name}{time}"),
+/// Returns `[NAMESPACE/]NAME`.
+fn relative_name(observed: &ObservedState, (namespace, name): &ObjectKey) -> String {
+    match observed.is_in_namespace(namespace) {
+        true => name.clone(),
+        false => format!("{namespace}/{name}"),
     }
 }
 
+fn deletion_id(observed: &ObservedState, key: &ObjectKey, deleted_at: Timestamp) -> String {
+    format!("{}@{deleted_at}", relative_name(observed, key))
+}
+
+/// The time keeps an acceptance from covering later holds. The record of an earlier release has none.
+fn hold_id(observed: &ObservedState, key: &ObjectKey, placed_at: Option<Timestamp>) -> String {
+    let time = placed_at.map(|at| format!("#{at}")).unwrap_or_default();
+    format!("{}{time}", relative_name(observed, key))
+}
+
 /// Returns the workflows that used to erase the same data, unless `record` accepts them: those that were
-/// deleted, and those that gave up the data while they had legal holds. A duplicate that left nothing
-/// behind does not count.
-fn predecessors(observed: &ObservedState, record: &LedgerRecord) -> Vec<Predecessor> {
-    let own = own_claims(observed);
+/// deleted, those that have legal holds on the data or gave it up with holds, and those that `record` has
+/// seen in such a state. A duplicate that left nothing behind does not count.
+fn predecessors(observed: &ObservedState, record: &LedgerRecord) -> Predecessors {
+    // A paused or invalid workflow keeps erasing by its deployed rules.
+    let claims = observed.claims().all().cloned().collect();
+    let own = RecordedClaims::new(claims, &observed.workflow.spec.targets);
+    // Such a suspension protects the other's holds, and there may be more of them before it ends.
+    let is_overlapping = overlap::problem(observed).is_some();
     let others = observed.other_ledgers.iter();
-    others
-        .filter(|(_, other)| !(other.is_duplicate && other.left_nothing))
+    let found = others
+        .filter(|(_, other)| !(other.is_unused || other.is_duplicate && other.left_nothing))
         // A URL proves no access, so naming a server must not stop another namespace's workflow.
         .filter(|(key, other)| observed.is_in_namespace(&key.0) || !other.adds_overlap)
         .filter_map(|(key, other)| {
@@ -132,15 +156,34 @@ fn predecessors(observed: &ObservedState, record: &LedgerRecord) -> Vec<Predeces
             let deleted_at = other
                 .deleted_at
                 .filter(|_| !observed.neighbors.contains_key(key));
-            let is_related =
-                overlaps(&other.relinquished) || deleted_at.is_some() && overlaps(&other.claims);
-            let id = is_related.then(|| predecessor_id(observed, key, deleted_at))?;
-            Some(Predecessor {
-                id,
+            let holder = other
+                .last_hold_at
+                .map(|at| hold_id(observed, key, Some(at)));
+            let id = match deleted_at {
+                Some(at) => (overlaps(&other.claims) || overlaps(&other.relinquished))
+                    .then(|| deletion_id(observed, key, at)),
+                // Unrelated workflows can have targets of the same name, so only addresses count.
+                None if holder.is_some()
+                    && !is_overlapping
+                    && other.claims.overlaps(&own, false) =>
+                {
+                    holder.clone()
+                }
+                None => overlaps(&other.relinquished)
+                    .then(|| hold_id(observed, key, other.relinquished_hold_at)),
+            }?;
+            let predecessor = Predecessor {
+                is_duplicate: other.is_duplicate,
                 duplicate_until: other.stopped_at.filter(|_| other.is_duplicate),
-            })
-        })
-        .filter(|other| !record.accepted_overlaps.contains(&other.id))
+                id_after_return: deleted_at.and(holder),
+            };
+            Some((id, predecessor))
+        });
+    let pending = record.pending_overlaps.iter();
+    pending
+        .map(|id| (id.clone(), Predecessor::default()))
+        .chain(found)
+        .filter(|(id, _)| !record.accepted_overlaps.contains(id))
         .collect()
 }
 
@@ -162,12 +205,43 @@ fn record_erased_data(observed: &ObservedState, record: &mut LedgerRecord) {
     if !observed.rules_files.unusable.is_empty() || has_holds && adds_overlap {
         return;
     }
-    let own = own_claims(observed);
+    let own = RecordedClaims::new(observed.claims().desired, &observed.workflow.spec.targets);
+    let earlier = record.relinquished.clone();
     match has_holds {
         true => record.relinquished.relinquish(&record.claims, &own),
         false => record.relinquished = RecordedClaims::default(),
     }
+    if record.relinquished != earlier {
+        record.relinquished_hold_at = record.last_hold_at;
+    }
     (record.claims, record.adds_overlap) = (own.truncate(), adds_overlap);
+}
+
+fn record_predecessors(observed: &ObservedState, record: &mut LedgerRecord) {
+    let overlaps = predecessors(observed, record);
+    let duplicate_until = overlaps.values().filter_map(|other| other.duplicate_until);
+    record.duplicate_until = record.duplicate_until.max(duplicate_until.max());
+    let accepts_all = is_accepted(observed, &join_ids(&overlaps, ","));
+    record.pending_overlaps.clear();
+    for (id, other) in overlaps {
+        if accepts_all {
+            record.accepted_overlaps.insert(id);
+            record.accepted_overlaps.extend(other.id_after_return);
+        } else if !other.is_duplicate {
+            record.pending_overlaps.insert(id);
+        }
+    }
+    for (key, other) in &observed.other_ledgers {
+        let is_predecessor = other.deleted_at.is_some_and(|at| {
+            let id = deletion_id(observed, key, at);
+            record.accepted_overlaps.contains(&id) || record.pending_overlaps.contains(&id)
+        });
+        if is_predecessor && !other.is_duplicate {
+            record.replaced_at = record
+                .replaced_at
+                .max(other.stopped_at.or(other.deleted_at));
+        }
+    }
 }
 
 /// Returns the record that the current ledger would have, once its store is initialized. A drill's
@@ -186,6 +260,9 @@ fn current(observed: &ObservedState) -> Option<LedgerRecord> {
             accepted_overlaps: earlier
                 .map(|e| e.accepted_overlaps.clone())
                 .unwrap_or_default(),
+            pending_overlaps: earlier
+                .map(|e| e.pending_overlaps.clone())
+                .unwrap_or_default(),
             ..LedgerRecord::default()
         },
     };
@@ -195,31 +272,13 @@ fn current(observed: &ObservedState) -> Option<LedgerRecord> {
         record.replaced_at = Some(used_since(observed));
         record.interim.take_if(|(_, id)| is_accepted(observed, id));
     }
-    record_erased_data(observed, &mut record);
     record.deleted_at = observed
         .workflow
         .metadata
         .deletion_timestamp
         .as_ref()
         .map(|at| at.0);
-    let overlaps = predecessors(observed, &record);
-    let duplicate_until = overlaps.iter().filter_map(|other| other.duplicate_until);
-    record.duplicate_until = record.duplicate_until.max(duplicate_until.max());
-    if is_accepted(observed, &join_ids(&overlaps, ",")) {
-        let ids = overlaps.into_iter().map(|other| other.id);
-        record.accepted_overlaps.extend(ids);
-    }
-    for (key, other) in &observed.other_ledgers {
-        let id = predecessor_id(observed, key, other.deleted_at);
-        if other.deleted_at.is_some()
-            && !other.is_duplicate
-            && record.accepted_overlaps.contains(&id)
-        {
-            record.replaced_at = record
-                .replaced_at
-                .max(other.stopped_at.or(other.deleted_at));
-        }
-    }
+    record_predecessors(observed, &mut record);
     if let LedgerState::Known(summary) = &observed.ledger {
         record.lacks_hold = record.last_hold_at.is_some_and(|at| {
             (record.lacks_hold || summary.last_hold_at < Some(at))
@@ -229,6 +288,7 @@ fn current(observed: &ObservedState) -> Option<LedgerRecord> {
             record.last_hold_at = summary.last_active_hold_at;
         }
     }
+    record_erased_data(observed, &mut record);
     Some(record)
 }
 
@@ -247,7 +307,8 @@ fn recorded(observed: &ObservedState) -> Option<&LedgerRecord> {
 fn lost(observed: &ObservedState) -> Option<&LedgerRecord> {
     let (earlier, current) = (recorded(observed)?, current(observed)?);
     let id = &earlier.system_identifier;
-    (*id != current.system_identifier && !is_accepted(observed, id)).then_some(earlier)
+    (*id != current.system_identifier && !earlier.is_unused && !is_accepted(observed, id))
+        .then_some(earlier)
 }
 
 /// Returns what gateways and workers must know.
@@ -279,7 +340,7 @@ fn missing_opt_outs(observed: &ObservedState) -> Option<String> {
         format!(
             "lookups are incomplete, because a duplicate of this workflow may have accepted opt-outs that the ledger lacks: {}. It had \
              no legal holds, so erasures continue. Submit its opt-outs and open requests again, and then set the annotation {}={}",
-            join_ids(&duplicates, " and ").replace('@', ", deleted at "),
+            describe(&duplicates),
             labels::ACCEPT_LOST_LEDGER,
             join_ids(&duplicates, ",")
         )
@@ -304,10 +365,13 @@ fn suspension(observed: &ObservedState) -> Option<String> {
         )
     } else if let Some((store, id)) = record.interim {
         (in_store(&store, ""), id)
-    } else if overlaps.iter().any(|other| other.duplicate_until.is_none()) {
-        let names = join_ids(&overlaps, " and ").replace('@', ", deleted at ");
-        let remedy =
-            "If you renamed the workflow, return to the earlier name. To continue under this name";
+    } else if overlaps
+        .values()
+        .any(|other| other.duplicate_until.is_none())
+    {
+        let names = describe(&overlaps);
+        let remedy = "To undo a rename, delete this workflow, apply the earlier one, and submit this one's requests there. To keep this \
+                      workflow";
         (
             format!("{DATA} of an earlier workflow for the same data: {names}. {remedy}"),
             join_ids(&overlaps, ","),
@@ -326,11 +390,11 @@ fn suspension(observed: &ObservedState) -> Option<String> {
     ))
 }
 
-/// Returns the step that records a ledger that has data, or that replaces a recorded one. The last call
-/// for a deleted workflow sets `stopped_at`.
+/// Returns the step that records a ledger that has data or predecessors, or that replaces a recorded one.
+/// The last call for a deleted workflow sets `stopped_at`.
 #[must_use]
 pub fn plan_record(observed: &ObservedState, stopped_at: Option<Timestamp>) -> Option<Step> {
-    let has_data = matches!(&observed.ledger, LedgerState::Known(summary) if !summary.empty);
+    let has_data = matches!(&observed.ledger, LedgerState::Known(summary) if !summary.empty || summary.last_hold_at.is_some());
     let (record, recorded) = (current(observed)?, recorded(observed));
     let mut record = match lost(observed) {
         Some(earlier) => LedgerRecord {
@@ -339,6 +403,8 @@ pub fn plan_record(observed: &ObservedState, stopped_at: Option<Timestamp>) -> O
                 .or_else(|| earlier.interim.clone()),
             deleted_at: record.deleted_at,
             is_duplicate: false,
+            accepted_overlaps: record.accepted_overlaps,
+            pending_overlaps: record.pending_overlaps,
             ..earlier.clone()
         },
         None => record,
@@ -348,6 +414,7 @@ pub fn plan_record(observed: &ObservedState, stopped_at: Option<Timestamp>) -> O
     record.left_nothing = stopped_at.is_some()
         && are_frontends_stopped(observed)
         && matches!(&observed.ledger, LedgerState::Known(summary) if summary.open == 0 && summary.suppresses_nobody);
-    ((has_data || recorded.is_some()) && recorded != Some(&record))
-        .then_some(Step::RecordLedger(record))
+    record.is_unused = !has_data && recorded.is_none_or(|earlier| earlier.is_unused);
+    let is_needed = has_data || recorded.is_some() || !record.pending_overlaps.is_empty();
+    (is_needed && recorded != Some(&record)).then_some(Step::RecordLedger(record))
 }

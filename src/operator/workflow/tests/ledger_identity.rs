@@ -1,5 +1,7 @@
 //! Tests that legal holds are not lost together with a workflow or its ledger.
 
+mod histories;
+
 use std::sync::Arc;
 
 use kube::ResourceExt;
@@ -161,10 +163,10 @@ fn workflow_suspends_erasures_once_another_gives_up_held_data_or_is_deleted() {
 
     let placed_at = Some(jiff::Timestamp::UNIX_EPOCH);
     (old.ledger.last_hold_at, old.ledger.last_active_hold_at) = (placed_at, placed_at);
-    assert!(!is_suspended(&mut renamed, &mut old, ""));
     let targets = old.observed.workflow.spec.targets.clone();
     old.update_workflow(|w| drop(w.spec.targets.remove(0)));
-    let suspended = ["true", "old", ""].map(|c| is_suspended(&mut renamed, &mut old, c));
+    let suspended =
+        ["old", "old#1970-01-01T00:00:00Z", ""].map(|c| is_suspended(&mut renamed, &mut old, c));
     assert_eq!(suspended, [true, false, false]);
     assert_eq!(workflow_config(&renamed).ledger_replacement, None);
 
