@@ -510,6 +510,7 @@ mod tests {
             ("Extension", api_types::EXTENSION_FIELDS),
             ("Refusal", api_types::REFUSAL_FIELDS),
             ("Retirement", api_types::RETIREMENT_FIELDS),
+            ("Supersession", api_types::SUPERSESSION_FIELDS),
         ] {
             let properties = doc["components"]["schemas"][schema]["properties"]
                 .as_object()

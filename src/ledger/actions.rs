@@ -185,6 +185,7 @@ pub(super) fn parse_outcome(code: Option<&str>) -> Result<ActionOutcome, LedgerE
         Some("too-late") => Ok(ActionOutcome::TooLate),
         Some("unknown") => Ok(ActionOutcome::NotFound),
         Some("own") => Ok(ActionOutcome::SelfApprovalDenied),
+        Some("no-replacement") => Ok(ActionOutcome::NoReplacement),
         _ => Err(decode_error()),
     }
 }

@@ -16,6 +16,8 @@ pub enum ActionOutcome {
     NotFound,
     /// The acting user submitted the request, so another user must approve it.
     SelfApprovalDenied,
+    /// The request cannot be superseded, because no valid replacement was named or found.
+    NoReplacement,
 }
 
 /// A keyset pagination cursor: the sort key of the last row of the previous page.

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use uuid::Uuid;
 
 /// An action that a user performs on a request. "Too late" below means that the request's state
 /// does not allow the action, which then returns `ActionOutcome::TooLate`.
@@ -46,7 +47,11 @@ pub enum RequestAction {
     },
     /// Cancels all unfinished steps and closes the request, after it was resubmitted with corrected
     /// identifiers. Too late unless a step fails because of an identifier.
-    Supersede,
+    Supersede {
+        /// The request that replaces it. By default, the ledger looks for a later one of the same data subject.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        replacement: Option<Uuid>,
+    },
     /// Records a download of the export. Must be applied before any export data is sent.
     Fetch,
     /// Leaves items out of one part of an export, and restores others. Too late once it is released.

@@ -223,7 +223,7 @@ async fn ends_unreadable_requests_only_after_key_loss_is_confirmed() {
     // The key may still be recovered, so the request cannot be superseded by a new one yet.
     let superseded = fixture
         .ledger_client
-        .apply_action(id, "desk", &RequestAction::Supersede)
+        .apply_action(id, "desk", &RequestAction::Supersede { replacement: None })
         .await;
     assert_eq!(superseded, Ok(ActionOutcome::TooLate));
     assert_eq!(fixture.read_request(id).await.state, RequestState::Open);

@@ -140,9 +140,6 @@ pub(super) async fn apply_action(
         }
     }
     let checked = match action {
-        RequestAction::Supersede => {
-            closing_checks::check_replacement(&desk, id, form.replacement.as_deref()).await
-        }
         RequestAction::Release if desk.workflow.portal.is_none() => Err(Box::new(conflict(
             id,
             "This workflow has no portal. Download the export and deliver it yourself.",
@@ -195,6 +192,11 @@ pub(super) async fn apply_action(
         Ok(ConditionalOutcome::Attempted(ActionOutcome::SelfApprovalDenied)) => {
             conflict(id, ui_text::NEEDS_OTHER_APPROVER)
         }
+        Ok(ConditionalOutcome::Attempted(ActionOutcome::NoReplacement)) => invalid_form(
+            id,
+            "This reference names no valid replacement. Submit a new request of the same type, and enter its reference. A withdrawn, \
+             denied or replaced request does not count.",
+        ),
         Ok(ConditionalOutcome::Conflict(last_event)) => {
             version_conflict(id, last_event.as_ref(), &user, Timestamp::now())
         }
@@ -213,7 +215,15 @@ fn parse_action(action_name: &str, form: &ActionForm) -> Result<RequestAction, I
         "approve" => RequestAction::Approve,
         "withdraw" => RequestAction::Withdraw,
         "retry" => RequestAction::Retry,
-        "supersede" => RequestAction::Supersede,
+        "supersede" => {
+            let reference = non_empty(&form.replacement).and_then(|text| text.parse().ok());
+            let replacement = reference.ok_or(InvalidFormError(
+                "Enter the full reference of the replacement request, as shown when it was submitted.",
+            ))?;
+            RequestAction::Supersede {
+                replacement: Some(replacement),
+            }
+        }
         "hand-over" => RequestAction::Close { outcome: None },
         "release" => RequestAction::Release,
         "revoke-release" => RequestAction::RevokeRelease,

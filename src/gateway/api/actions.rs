@@ -13,6 +13,7 @@ use uuid::Uuid;
 use super::{SharedGateway, apply_action, parse_request_id, request_not_found, with_ledger};
 use crate::api_types::{
     self, CONCLUSION_FIELDS, CONCLUSION_OUTCOMES, EXTENSION_FIELDS, EXTENSION_REASONS,
+    SUPERSESSION_FIELDS,
 };
 use crate::auth::{Caller, Verb};
 use crate::limits::{MAX_BODY_BYTES, RequestLimiter};
@@ -260,15 +261,23 @@ pub async fn close(
 /// request that includes the identifier, then call this operation on the original request. The original closes, and all of its unfinished
 /// steps are canceled with outcome `retired`, because a mistyped identifier could select another person. Their evidence records the
 /// caller, the time and the reason code `filed-anew`. Repeating the call has no further effect.
+///
+/// The replacement must be another request of the same kind that was not withdrawn, denied or superseded. Without a body, it is the
+/// latest later request that has an identifier of the same data subject.
 #[utoipa::path(
     post, path = "/v1/requests/{id}/supersede", tag = "requests", operation_id = "supersedeRequest",
     params(("id" = Uuid, Path, description = "The request ID")),
+    request_body = Option<api_types::Supersession>,
     responses(
         (status = 200, description = "The request is closed. Its unfinished steps now have outcome `retired`: they \
             will not be retried, and the new request that you submitted replaces them", body = api_types::Request),
         (status = 403, description = "The caller is not authorized"),
         (status = 404, description = "The request does not exist"),
-        (status = 409, description = "No step of the request is failing because of a missing identifier"),
+        (status = 400, description = "The body is not valid JSON"),
+        (status = 409, description = "No step of the request is failing because of a missing identifier, or it has no valid replacement"),
+        (status = 413, description = "The body is too large"),
+        (status = 415, description = "The content type is not `application/json`"),
+        (status = 422, description = "The body failed validation"),
     ),
 )]
 pub async fn supersede(
@@ -276,8 +285,16 @@ pub async fn supersede(
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> ActionResponse {
-    let (caller, id) = admit_action(&gateway, &id, request, Verb::Update).await?;
-    let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Supersede).await?;
+    let caller = gateway.admit(&request, Verb::Update).await?;
+    let id = parse_request_id(&id)?;
+    let replacement = if request.body().is_end_stream() {
+        None
+    } else {
+        let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
+        parse_replacement(body)?
+    };
+    let action = RequestAction::Supersede { replacement };
+    let action_outcome = apply_action(&gateway, id, &caller, &action).await?;
     let conflict_detail = "none of its steps is failing because of a missing identifier. Check the steps with GET /v1/requests/{id}";
     action_response(&gateway, id, action_outcome, conflict_detail).await
 }
@@ -382,6 +399,18 @@ fn parse_conclusion(body: serde_json::Value) -> Result<&'static str, Problem> {
     })
 }
 
+/// Parses the body of a `supersede` call and returns the replacement, if it names one.
+fn parse_replacement(body: serde_json::Value) -> Result<Option<Uuid>, Problem> {
+    if body.is_null() {
+        return Ok(None);
+    }
+    parse_body(body, SUPERSESSION_FIELDS, |fields, faults| {
+        Some(fields.take_if_set("replacement", |fields| {
+            fields.take_typed("replacement", "a request ID", faults)
+        }))
+    })
+}
+
 /// Parses the body of an `extend` call and returns the time of the notice and the reason.
 fn parse_extension(
     body: serde_json::Value,
@@ -442,6 +471,11 @@ pub(super) async fn action_response(
         ActionOutcome::SelfApprovalDenied => Err(Problem::new(
             ProblemKind::WrongState,
             "the request was not changed: you submitted it, so another user must approve it",
+        )),
+        ActionOutcome::NoReplacement => Err(Problem::new(
+            ProblemKind::WrongState,
+            "the request was not changed: it has no valid replacement. Submit a new request of the same kind, and repeat this call \
+             with the body {\"replacement\": \"NEW_REQUEST_ID\"}. A withdrawn, denied or superseded request is no replacement",
         )),
         ActionOutcome::TooLate => Err(Problem::new(
             ProblemKind::WrongState,

@@ -1,8 +1,9 @@
-//! The JSON bodies that extend, close or refuse a request, or retire a target.
+//! The JSON bodies that extend, close, supersede or refuse a request, or retire a target.
 
 use jiff::Timestamp;
 use serde::Serialize;
 use utoipa::ToSchema;
+use uuid::Uuid;
 
 /// The reason for a deadline extension, and when the data subject was notified.
 #[derive(Debug, Serialize, ToSchema)]
@@ -39,6 +40,19 @@ pub struct Conclusion {
 pub const CONCLUSION_FIELDS: &[&str] = &["outcome"];
 /// Valid values of a conclusion's `outcome`.
 pub const CONCLUSION_OUTCOMES: &[&str] = &["done", "refused", "nobody-found"];
+
+/// The request that replaces a superseded one.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Supersession)]
+pub struct Supersession {
+    /// The ID of the new request. Required unless it has an identifier of the same data subject as the original.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub replacement: Option<Uuid>,
+}
+
+/// The JSON field names of [`Supersession`].
+pub const SUPERSESSION_FIELDS: &[&str] = &["replacement"];
 
 /// The grounds for refusing a request.
 #[derive(Debug, Serialize, ToSchema)]

@@ -1,6 +1,7 @@
 -- User actions on requests, from the gateway or the desk, as {"act": name, "details": parameters}. ledger.apply_action
 -- writes their audit entries. The result codes are `changed`, `already` (nothing to do), `too-late` (the request's
--- state does not allow the action), `unknown` (no such request) and `own` (another user must decide).
+-- state does not allow the action), `unknown` (no such request), `own` (another user must decide) and
+-- `no-replacement` (see ledger.supersede).
 
 -- Applies and audits an action on behalf of `actor`, whom the caller has authorized. `action` holds its name in `act`
 -- and its parameters in `details`. Returns a result code, or `own` if another user must decide, because `actor`
@@ -15,6 +16,10 @@ BEGIN
     IF ledger.reviews_own_decision(request_id, actor, action) THEN
         RETURN 'own';
     END IF;
+    IF action ->> 'act' = 'supersede' AND details ->> 'replacement' IS NULL THEN
+        details := jsonb_build_object('replacement', ledger.find_replacement(request_id));
+        action := action || jsonb_build_object('details', details);
+    END IF;
     result := CASE action ->> 'act'
         WHEN 'approve' THEN CASE WHEN ledger.needs_second_approver(request_id, actor) THEN 'own' ELSE ledger.approve(request_id) END
         WHEN 'refuse' THEN ledger.refuse(request_id, actor, details ->> 'reason', details ->> 'section', (details ->> 'explanation')::bytea)
@@ -23,7 +28,7 @@ BEGIN
         WHEN 'announce-extension' THEN ledger.queue_extension_notice(request_id, (details ->> 'to')::timestamptz, details ->> 'reason')
         WHEN 'retry' THEN ledger.retry(request_id)
         WHEN 'close' THEN ledger.close_manually(request_id, actor, details ->> 'outcome')
-        WHEN 'supersede' THEN ledger.supersede(request_id, actor)
+        WHEN 'supersede' THEN ledger.supersede(request_id, actor, (details ->> 'replacement')::uuid)
         WHEN 'fetch' THEN ledger.check_download(request_id)
         WHEN 'exclude' THEN ledger.exclude_items(request_id, details)
         WHEN 'release' THEN ledger.release_export(request_id)
@@ -385,15 +390,49 @@ BEGIN
 END
 $$;
 
+-- Returns whether another request answers the requester in place of `original`. It can be an earlier one, which absorbed
+-- the resubmission, unless it had already closed.
+CREATE OR REPLACE FUNCTION ledger.can_replace(original ledger.request, replacement_id uuid) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (
+        SELECT FROM ledger.request r WHERE r.id = replacement_id AND r.id <> original.id AND r.kind = original.kind
+            AND NOT EXISTS (SELECT FROM ledger.step s WHERE s.request = r.id AND s.evidence ->> 'reason' = 'filed-anew')
+        UNION ALL
+        SELECT FROM ledger.closed c WHERE c.id = replacement_id AND c.kind = original.kind AND c.closed_at > original.submitted_at
+            AND c.state IN ('closed', 'nobody-found') AND c.decision ->> 'outcome' IS DISTINCT FROM 'refused'
+            AND NOT c.steps @> '[{"evidence": {"reason": "filed-anew"}}]')
+$$;
+
+-- Returns the latest later request that can replace this one and has the same data subject, or null. It must have all
+-- parts of a subject key, because a tenant's ID or a shared address alone can be another person's.
+CREATE OR REPLACE FUNCTION ledger.find_replacement(request_id uuid) RETURNS uuid
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT later.request FROM ledger.request r
+    CROSS JOIN LATERAL unnest(coalesce(r.subject_keys, ARRAY(SELECT i.search_hash FROM ledger.subject_index i WHERE i.request = r.id))) AS k (subject_key)
+    CROSS JOIN LATERAL (
+        SELECT other.request FROM ledger.subject_index own JOIN ledger.subject_index other USING (search_hash)
+        WHERE own.request = r.id AND position(own.search_hash IN k.subject_key) > 0 AND other.request > r.id AND NOT (own.shared OR other.shared)
+        GROUP BY 1 HAVING count(DISTINCT other.search_hash) * 16 = octet_length(k.subject_key)) later
+    WHERE r.id = request_id AND ledger.can_replace(r, later.request) ORDER BY 1 DESC LIMIT 1
+$$;
+
 -- Closes a request that was resubmitted with corrected identifiers, and retires its unfinished steps (`filed-anew`). A
 -- mistyped identifier may be another person's, so no target may use it again. Returns a result code: `too-late` unless
--- a step fails because of an identifier.
-CREATE OR REPLACE FUNCTION ledger.supersede(request_id uuid, actor text) RETURNS text
+-- a step fails because of an identifier, and `no-replacement` unless `replacement_id` can replace the request.
+CREATE OR REPLACE FUNCTION ledger.supersede(request_id uuid, actor text, replacement_id uuid) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE closed_steps jsonb;
+DECLARE
+    original ledger.request;
+    closed_steps jsonb;
+    -- A deletion records only one of the access requests that it waits for.
+    deletion_ids uuid[] := ARRAY(
+        SELECT w.deletion FROM ledger.export_wait w WHERE w.access = request_id OR w.access IN (
+            SELECT other.request FROM ledger.access_key own JOIN ledger.access_key other USING (subject_key) WHERE own.request = request_id));
 BEGIN
     PERFORM ledger.require_quorum_commit();
-    PERFORM FROM ledger.request WHERE id = request_id FOR UPDATE;
+    -- The lock on the replacement keeps two requests from replacing each other.
+    PERFORM FROM ledger.request WHERE id = ANY (ARRAY[request_id, replacement_id] || deletion_ids) ORDER BY id FOR UPDATE;
+    SELECT * INTO original FROM ledger.request WHERE id = request_id;
     IF NOT FOUND THEN
         SELECT steps INTO closed_steps FROM ledger.closed WHERE id = request_id;
         RETURN CASE WHEN closed_steps IS NULL THEN 'unknown' WHEN closed_steps @> '[{"evidence": {"reason": "filed-anew"}}]' THEN 'already'
@@ -405,6 +444,11 @@ BEGIN
         RETURN CASE WHEN EXISTS (SELECT FROM ledger.step s WHERE s.request = request_id AND s.evidence ->> 'reason' = 'filed-anew')
                     THEN 'already' ELSE 'too-late' END;
     END IF;
+    IF NOT ledger.can_replace(original, replacement_id) THEN
+        RETURN 'no-replacement';
+    END IF;
+    -- The deletions then follow the replacement too (ledger.has_prior_export).
+    UPDATE ledger.request SET confirmed_at = now() WHERE id = ANY (deletion_ids);
     PERFORM ledger.retire_steps(ARRAY[request_id], ARRAY(SELECT q.id FROM ledger.queue q), reason => 'filed-anew', actor => actor);
     PERFORM ledger.complete_requests(ARRAY[request_id]);
     RETURN 'changed';

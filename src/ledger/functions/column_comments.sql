@@ -60,7 +60,7 @@ COMMENT ON COLUMN ledger.request.answer_by IS 'The original legal deadline of th
 COMMENT ON COLUMN ledger.request.subject IS 'A keyed hash of all submitted identifiers in canonical form, and of any other contact address.';
 COMMENT ON COLUMN ledger.request.submitter IS 'The caller or user who submitted, or portal. Null if an earlier release stored the request.';
 COMMENT ON COLUMN ledger.request.subject_keys IS 'For each set of identifiers that selects a data subject, their search hashes, concatenated. Can be null.';
-COMMENT ON COLUMN ledger.request.confirmed_at IS 'When the request was last approved, or repeated by a verified submission. Null if never.';
+COMMENT ON COLUMN ledger.request.confirmed_at IS 'When the request was last approved or repeated by a verified submission, or its awaited access was superseded. Null if never.';
 COMMENT ON COLUMN ledger.request.idempotency IS 'A keyed hash of the idempotency key, if the submission had one.';
 COMMENT ON COLUMN ledger.request.content IS 'A keyed hash of the submission, which tells a repeat from a conflict.';
 COMMENT ON COLUMN ledger.request.epoch IS 'The date of the daily key that encrypts wrapped_key, the key of all ciphertexts of the request.';

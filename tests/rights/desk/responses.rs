@@ -450,10 +450,10 @@ async fn superseding_request_requires_valid_replacement() {
         fixture.apply(withdrawn, &RequestAction::Withdraw).await;
         for (reference, error) in [
             (String::new(), "Enter the full reference"),
-            (Uuid::now_v7().to_string(), "No request has this reference"),
-            (id.to_string(), "must be another request"),
-            (other_kind.to_string(), "the same type of request"),
-            (withdrawn.to_string(), "without being fulfilled"),
+            (Uuid::now_v7().to_string(), "no valid replacement"),
+            (id.to_string(), "no valid replacement"),
+            (other_kind.to_string(), "no valid replacement"),
+            (withdrawn.to_string(), "no valid replacement"),
         ] {
             assert_shows(
                 &fixture

@@ -395,6 +395,20 @@ async fn supersede_closes_request_that_lacks_an_identifier() {
             1
         );
         assert_eq!(request_state(&mut client, &id).await, "open");
+        // Nothing shows that this request is the same data subject's, until the caller names it.
+        let replacement = client.submit(None, &deletion_request("ada2")).await.id();
+        let (status, body) = post_action(&mut client, &id, "supersede").await;
+        assert_eq!(status, 409, "{body}");
+        assert!(body.to_string().contains("NEW_REQUEST_ID"), "{body}");
+        let path = format!("/v1/requests/{id}/supersede");
+        for (named, status) in [
+            ("ada2", 422),
+            (id.as_str(), 409),
+            (replacement.as_str(), 200),
+        ] {
+            let response = client.post(&path, &json!({"replacement": named})).await;
+            assert_eq!(response.status, status, "{}", response.body);
+        }
         for _ in 0..2 {
             let (status, body) = post_action(&mut client, &id, "supersede").await;
             assert_eq!((status, &body["state"]), (200, &json!("closed")), "{body}");

@@ -341,3 +341,51 @@ async fn deletion_resumes_whichever_request_was_locked() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_follows_the_replacement_of_a_superseded_access_request() {
+    with_timeout(async {
+        let targets = [target("a", &[REGION])];
+        let fixture = LedgerFixture::with_targets(&targets).await;
+        configure(
+            &fixture,
+            &json!({"id": "customerId", "shop": "shop"}),
+            &Value::Null,
+        );
+        let ana = [("customerId", "1"), ("shop", "7")];
+        let access = fixture.submit(&request(Access, &ana), &targets).await;
+        let deletion = fixture.submit(&request(Deletion, &ana), &targets).await;
+        let fail = "UPDATE ledger.step SET last_failure = 'identifier' WHERE request = $1";
+        fixture.superuser.execute(fail, &[&access]).await.unwrap();
+        assert_waits(&fixture, deletion, access).await;
+
+        let supersede = RequestAction::Supersede { replacement: None };
+        let neighbor = request(Access, &[("customerId", "2"), ("shop", "7")]);
+        fixture.submit(&neighbor, &targets).await;
+        let outcome = fixture
+            .gateway
+            .apply_action(access, "ada", &supersede)
+            .await;
+        assert_eq!(outcome, Ok(ActionOutcome::NoReplacement));
+
+        let complete = request(Access, &[ana[0], ana[1], ("email", "ana@x.example")]);
+        let replacement = fixture.submit(&complete, &targets).await;
+        act(&fixture, access, supersede).await;
+        assert_waits(&fixture, deletion, replacement).await;
+
+        fixture
+            .superuser
+            .execute(fail, &[&replacement])
+            .await
+            .unwrap();
+        let back = RequestAction::Supersede {
+            replacement: Some(access),
+        };
+        let outcome = fixture
+            .gateway
+            .apply_action(replacement, "ada", &back)
+            .await;
+        assert_eq!(outcome, Ok(ActionOutcome::NoReplacement));
+    })
+    .await;
+}

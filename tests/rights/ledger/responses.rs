@@ -145,7 +145,14 @@ async fn contact_is_kept_only_while_response_is_owed() {
         };
         fixture.finish_next_step("a", retry).await;
         fixture.finish_steps("b", Some(true)).await;
-        fixture.apply(replaced, &RequestAction::Supersede).await;
+        let unverified = Submission {
+            needs_approval: true,
+            ..new_deletion("corrected@example.org")
+        };
+        let replacement = Some(fixture.submit(&unverified, &two_targets()).await);
+        fixture
+            .apply(replaced, &RequestAction::Supersede { replacement })
+            .await;
         assert!(fixture.state(replaced).await.is_terminal());
         assert_eq!(fixture.pending_tasks(TaskKind::Respond).await, owed);
 

@@ -270,23 +270,25 @@ async fn supersede_needs_an_identifier_failure_and_retires_all_unfinished_steps(
         assert_eq!(
             fixture
                 .gateway
-                .apply_action(id, "desk", &RequestAction::Supersede)
+                .apply_action(id, "desk", &RequestAction::Supersede { replacement: None })
                 .await,
             Ok(ActionOutcome::TooLate)
         );
         fail_next_step(&fixture, "a", "refused").await;
         fail_next_step(&fixture, "b", "identifier").await;
+        // It has the same customer ID.
+        fixture.submit(&unique_deletion(false), &targets).await;
         assert_eq!(
             fixture
                 .gateway
-                .apply_action(id, "desk", &RequestAction::Supersede)
+                .apply_action(id, "desk", &RequestAction::Supersede { replacement: None })
                 .await,
             Ok(ActionOutcome::Applied)
         );
         assert_eq!(
             fixture
                 .gateway
-                .apply_action(id, "desk", &RequestAction::Supersede)
+                .apply_action(id, "desk", &RequestAction::Supersede { replacement: None })
                 .await,
             Ok(ActionOutcome::AlreadyApplied)
         );
@@ -386,12 +388,13 @@ async fn superseded_request_runs_at_no_new_target_and_is_an_erasure_only_if_it_e
             let id = fixture.submit(&unique_deletion(true), &targets).await;
             assert_eq!(fixture.finish_steps("a", Some(found)).await, 1);
             fail_next_step(&fixture, "b", "identifier").await;
+            fixture.submit(&unique_deletion(true), &targets).await;
             let extended = ["a", "b", "c"].map(|name| target(name, &[REGION]));
             fixture.worker.publish_targets(2, &extended).await.unwrap();
             assert_eq!(
                 fixture
                     .gateway
-                    .apply_action(id, "desk", &RequestAction::Supersede)
+                    .apply_action(id, "desk", &RequestAction::Supersede { replacement: None })
                     .await,
                 Ok(ActionOutcome::Applied)
             );

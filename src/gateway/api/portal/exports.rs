@@ -135,7 +135,9 @@ pub async fn confirm(
     {
         ActionOutcome::Applied | ActionOutcome::AlreadyApplied => Ok(StatusCode::NO_CONTENT),
         ActionOutcome::NotFound => Err(session_expired()),
-        ActionOutcome::TooLate | ActionOutcome::SelfApprovalDenied => Err(Problem::new(
+        ActionOutcome::TooLate
+        | ActionOutcome::SelfApprovalDenied
+        | ActionOutcome::NoReplacement => Err(Problem::new(
             ProblemKind::WrongState,
             "the request was not changed: download the export first",
         )),

@@ -39,9 +39,11 @@ impl Runner {
             let Some(account) = self.account(*subject) else {
                 continue;
             };
-            self.submit(*kind, &account, Given::Id, Approval::NotNeeded)
+            let replacement = self
+                .submit_for_id(*kind, &account, Given::Id, Approval::NotNeeded)
                 .await?;
-            self.post(&format!("/v1/requests/{id}/supersede"), &json!({}))
+            let body = json!({"replacement": replacement});
+            self.post(&format!("/v1/requests/{id}/supersede"), &body)
                 .await;
             self.oracle.requests.retain(|request| request.id != *id);
         }

@@ -16,6 +16,18 @@ impl Runner {
         given: Given,
         approval: Approval,
     ) -> Result<bool, Violation> {
+        let id = self.submit_for_id(kind, account, given, approval).await?;
+        Ok(id.is_some())
+    }
+
+    /// Returns the request's ID, or `None` if the identifiers cannot be given in this way.
+    pub(super) async fn submit_for_id(
+        &mut self,
+        kind: Kind,
+        account: &Account,
+        given: Given,
+        approval: Approval,
+    ) -> Result<Option<String>, Violation> {
         let (id, email, subject) = (&self.manifest.id, &account.email, account.subject);
         let identifiers = match given {
             Given::Id => json!({id: account.id}),
@@ -24,9 +36,9 @@ impl Runner {
             Given::CapitalizedAddress => json!({"email": email[..1].to_uppercase() + &email[1..]}),
             Given::AddressAndIdOf(other) => match self.account(other) {
                 Some(other) => json!({"email": email, id: other.id}),
-                None => return Ok(false),
+                None => return Ok(None),
             },
-            Given::FormattedPhone if !self.manifest.has_phone_rule => return Ok(false),
+            Given::FormattedPhone if !self.manifest.has_phone_rule => return Ok(None),
             Given::FormattedPhone => json!({"phone": account.formatted_phone()}),
         };
         let purpose = match given {
@@ -55,7 +67,7 @@ impl Runner {
         }
         let request = Request::new(response.id(), kind, subject, body);
         self.oracle.record(request, &self.data.rows);
-        Ok(true)
+        Ok(Some(response.id()))
     }
 
     /// Submits requests in one batch, as an import does, and returns their IDs.
