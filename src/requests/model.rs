@@ -487,6 +487,16 @@ pub struct Omission {
     pub accepted: Option<Acceptance>,
 }
 
+impl Omission {
+    /// Returns the remedy if this is an unaccepted omission of `ledger.late_rule_omissions`. Its rule
+    /// exists, and it belongs to one request, so no condition of the workflow shows it.
+    #[must_use]
+    pub fn late_rule_remedy(&self) -> Option<&str> {
+        let is_late_rule = self.about.starts_with("unlinked rows of ");
+        self.detail.as_deref().filter(|_| is_late_rule)
+    }
+}
+
 /// The justification for accepting an omission.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Acceptance {

@@ -203,8 +203,9 @@ fn write_manual_actions(out: &mut TerminalText, counts: &RequestCounts) {
         (
             counts.held,
             "blocked by omissions",
-            "all targets are done, but some data is not covered by the rules (see below). Extend the rules, or accept each omission in \
-             the workflow's spec.acceptedOmissions",
+            "all targets are done, but data may remain. Extend the rules, or accept each omission below in the workflow's \
+             spec.acceptedOmissions. A rule that came too late appears only in its requests, with the remedy in heldUp. List them with \
+             GET /v1/requests?state=in-review",
         ),
         (
             counts.awaiting_no_match_review(),

@@ -15,7 +15,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use domicile_ledger::desk::{RequestDetails, TaskKind};
 use domicile_requests::actions::Letter;
-use domicile_requests::model::{OptOutSource, RequestState};
+use domicile_requests::model::{Omission, OptOutSource, RequestState};
 use domicile_requests::notices::NoticeState;
 use domicile_requests::operations::WaitingFor;
 use domicile_requests::resolution::ResolutionSummary;
@@ -486,8 +486,14 @@ fn hold_reason(view: &RequestView) -> Option<String> {
         unaccepted.map(|o| format!("{} in {}", o.about, step.target))
     });
     let unaccepted: Vec<String> = unaccepted.collect();
+    let mut omissions = view.steps.iter().flat_map(|step| &step.omissions);
     Some(if unaccepted.is_empty() {
         "The workflow's rules have been updated. Processing resumes within a minute.".to_owned()
+    } else if let Some(remedy) = omissions.find_map(Omission::late_rule_remedy) {
+        format!(
+            "All systems have been processed, but data may remain: {}. Tell the workflow administrator that {remedy}.",
+            unaccepted.join(", ")
+        )
     } else {
         format!(
             "All systems have been processed, but the workflow's rules do not cover {}. The workflow administrator must add a \

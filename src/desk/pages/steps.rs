@@ -164,10 +164,7 @@ impl StepRow {
 /// accepted that.
 fn describe_omission(omission: &Omission) -> String {
     let explanation = match &omission.accepted {
-        // No condition of the workflow shows the remedy for such an omission, which is this request's alone.
-        None if omission.about.starts_with("unlinked rows of ") => {
-            omission.detail.clone().unwrap_or_default()
-        }
+        None if let Some(remedy) = omission.late_rule_remedy() => remedy.to_owned(),
         None => "not yet accepted by an administrator".to_owned(),
         Some(Acceptance {
             because: Some(justification),

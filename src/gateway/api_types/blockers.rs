@@ -89,20 +89,29 @@ impl HeldUp {
 /// request does not finish automatically, and users cannot close it.
 #[must_use]
 pub fn omission_blocker(view: &RequestView) -> Option<HeldUp> {
-    let unaccepted = view.steps.iter().flat_map(|step| {
-        let unaccepted = step.omissions.iter().filter(|o| o.accepted.is_none());
-        unaccepted.map(|o| format!("{} in target {}", o.about, step.target))
-    });
-    let unaccepted: Vec<String> = unaccepted.collect();
-    let detail = match (unaccepted.is_empty(), view.held) {
+    let mut uncovered = Vec::new();
+    let mut remedies = Vec::new();
+    for step in &view.steps {
+        for omission in step.omissions.iter().filter(|o| o.accepted.is_none()) {
+            let name = format!("{} in target {}", omission.about, step.target);
+            match omission.late_rule_remedy() {
+                Some(remedy) => remedies.push(format!("{name}: {remedy}")),
+                None => uncovered.push(name),
+            }
+        }
+    }
+    if !uncovered.is_empty() {
+        remedies.push(format!(
+            "the workflow's rules do not cover {}: add rules for this data, or justify the omission in spec.acceptedOmissions. Held \
+             requests then resume automatically",
+            uncovered.join(", ")
+        ));
+    }
+    let detail = match (remedies.is_empty(), view.held) {
         (true, false) => return None,
         (true, true) => "the omissions that held this request are now covered by the rules or accepted; processing resumes within a \
              minute".to_owned(),
-        (false, _) => format!(
-            "the workflow's rules do not cover {}: add rules for this data, or justify the omission in spec.acceptedOmissions. Held \
-             requests then resume automatically",
-            unaccepted.join(", ")
-        ),
+        (false, _) => remedies.join("; "),
     };
     let reason = "rules-leave-out".to_owned();
     Some(HeldUp { reason, detail })

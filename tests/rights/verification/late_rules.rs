@@ -73,6 +73,13 @@ async fn request_waits_until_a_rule_can_find_the_rows_of_an_erased_parent() {
         );
         let close = format!("/v1/requests/{id}/close");
         assert_eq!(clinic.client.post(&close, &json!({})).await.status, 409);
+        let request = clinic.client.get(&format!("/v1/requests/{id}")).await.body;
+        let remedy = request["heldUp"]["detail"].as_str().unwrap();
+        assert!(
+            remedy.contains("erase the unlinked rows of lab_result yourself")
+                && !remedy.contains("add rules"),
+            "{remedy}"
+        );
 
         clinic.change(app, &complete("where: {owner: customerId}"));
         let request = clinic.wait_for_state(&id, "closed").await.unwrap();
