@@ -8,6 +8,8 @@
 //! rules that cannot work. Messages contain only the object names that the workers reported. This
 //! module does no I/O.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::observe::ObservedState;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::rights_workflow::AcceptedOmission;
@@ -45,6 +47,23 @@ fn find_acceptance<'o>(
 ) -> Option<&'o AcceptedOmission> {
     let mut acceptances = observed.workflow.spec.accepted_omissions.iter();
     acceptances.find(|a| a.target == target && finding.matches_acceptance(&a.omission))
+}
+
+/// Returns the omissions that no data map declares.
+fn undeclared_omissions(observed: &ObservedState) -> impl Iterator<Item = (&str, &Finding)> {
+    // A declaration also accepts the content scan's finding of the same name.
+    let declared = findings(observed, Severity::Omission).filter(|(_, f)| f.declared.is_some());
+    let declared = BTreeSet::from_iter(declared.map(|(target, f)| (target, f.name())));
+    findings(observed, Severity::Omission)
+        .filter(move |(target, f)| !declared.contains(&(*target, f.name())))
+}
+
+/// Returns the targets at which the ledger starts no erasure, each with an omission that is the cause.
+#[must_use]
+pub fn erasure_blockers(observed: &ObservedState) -> BTreeMap<&str, &Finding> {
+    undeclared_omissions(observed)
+        .filter(|(target, f)| f.blocks_erasure && find_acceptance(observed, target, f).is_none())
+        .collect()
 }
 
 /// Formats a finding, including the name under which it can be accepted, if it has one.
@@ -152,13 +171,7 @@ pub fn rules_complete_condition(
     }
     let mut unaccepted = Vec::new();
     let mut accepted_omissions = Vec::new();
-    // A declaration also accepts the content scan's finding of the same name.
-    let declared = findings(observed, Severity::Omission).filter(|(_, f)| f.declared.is_some());
-    let declared =
-        std::collections::BTreeSet::from_iter(declared.map(|(target, f)| (target, f.name())));
-    for (target, finding) in findings(observed, Severity::Omission)
-        .filter(|(target, f)| !declared.contains(&(*target, f.name())))
-    {
+    for (target, finding) in undeclared_omissions(observed) {
         match find_acceptance(observed, target, finding) {
             Some(accepted) => accepted_omissions.push(format!(
                 "{} in target {target} (reason: {})",

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::coverage;
-use super::ledger_summary::TargetFailure;
+use super::ledger_summary::{LedgerSummary, TargetFailure};
 use super::observe::ObservedState;
 use super::referenced_secrets::{mail_secrets, missing_key_message};
 use crate::common::metadata::WORKER;
@@ -135,6 +135,7 @@ pub fn collect_issues(observed: &ObservedState) -> Vec<TargetIssue> {
             reason: reasons::TARGET_NOT_READY,
             message: format!("target {target}: {}{staleness_note}", finding.detail),
         }));
+        issues.extend(blocked_erasure_issues(observed, summary));
         issues.extend(
             summary
                 .retired
@@ -152,6 +153,25 @@ pub fn collect_issues(observed: &ObservedState) -> Vec<TargetIssue> {
     }
     issues.sort_by_key(|issue| !issue.blocks_readiness);
     issues
+}
+
+/// Returns an issue for each target whose erasures an omission stops, unless requests already fail for
+/// that reason.
+fn blocked_erasure_issues(observed: &ObservedState, summary: &LedgerSummary) -> Vec<TargetIssue> {
+    let mut blockers = coverage::erasure_blockers(observed);
+    let failures = summary.failing.iter().chain(&summary.partially_failing);
+    for failure in failures.filter(|f| f.reason == "rules-leave-out") {
+        blockers.remove(failure.target.as_str());
+    }
+    let issues = blockers.into_iter().map(|(target, finding)| TargetIssue {
+        blocks_readiness: false,
+        reason: reasons::TARGET_NOT_READY,
+        message: format!(
+            "target {target}: erasures are on hold until the omission `{}` is resolved; see the RulesComplete condition for the remedy",
+            finding.name()
+        ),
+    });
+    issues.collect()
 }
 
 /// Returns an issue for each target that no connected Kubernetes cluster processes, or `None` if

@@ -82,6 +82,29 @@ fn reports_broken_rules_before_first_request_until_fixed() {
 }
 
 #[test]
+fn omission_that_blocks_erasures_makes_targets_unready_until_accepted() {
+    let mut cluster = cluster_with_requests(0);
+    let finding = Finding::overreach("partial key of entry", "add the tenant");
+    cluster
+        .ledger
+        .findings
+        .insert(("accounts".to_owned(), finding));
+    let (status, reason, message) = settled_condition(&mut cluster, TARGETS_READY);
+    assert_eq!(
+        (status.as_str(), reason.as_str()),
+        ("False", reasons::TARGET_NOT_READY)
+    );
+    assert!(message.contains("`partial key of entry`"), "{message}");
+    assert_eq!(cluster.condition(READY).0, "True");
+
+    let accepted = json!([{"target": "accounts", "omission": "partial key of entry", "reason": "NoPersonalData"}]);
+    cluster.update_workflow(|w| {
+        w.spec.accepted_omissions = serde_json::from_value(accepted).unwrap();
+    });
+    assert_eq!(settled_condition(&mut cluster, TARGETS_READY).0, "True");
+}
+
+#[test]
 fn omissions_make_rules_incomplete_but_advice_does_not() {
     let mut cluster = cluster_with_requests(0);
     add_finding(
