@@ -125,8 +125,8 @@ pub struct ImportArgs {
     #[arg(long, value_name = "ACTION", value_parser = settings::parse_row_action, help_heading = SPREADSHEET_HEADING)]
     pub hidden_rows: Option<RowAction>,
     /// What to do with a group of rows: GROUP=submit submits them, and GROUP=skip skips them. GROUP is "D:Rejected" for rows with
-    /// the status Rejected in column D, "struck" for struck-through rows, or "below:4" for rows below the heading in row 4. "D:*" and
-    /// "below:*" match any other status or heading.
+    /// the value Rejected in column D, "struck" for struck-through rows, or "below:4" for rows below the heading in row 4. "D:*" and
+    /// "below:*" match any other value or heading.
     #[arg(long, value_name = "GROUP=ACTION", value_parser = settings::parse_row_decision, help_heading = SPREADSHEET_HEADING)]
     pub rows: Vec<(String, RowAction)>,
     /// Number of the header row, or 0 if there is none. Detected by default.

@@ -98,10 +98,10 @@ impl RowParser<'_> {
         // requests into deletions.
         let candidates = request_type_columns(rows, self.columns);
         if !candidates.is_empty() {
-            ambiguities.push(Ambiguity {
-                message: message + &list_candidates(&candidates),
-                choices: column_choices(&candidates, "kind"),
-            });
+            ambiguities.push(Ambiguity::with_choices(
+                message + &list_candidates(&candidates),
+                column_choices(&candidates, "kind"),
+            ));
         } else if column.is_none() {
             let kinds = ["deletion", "access", "correction", "opt-out"];
             ambiguities.push(Ambiguity::new(message, "kind", kinds));
@@ -181,10 +181,10 @@ impl RowParser<'_> {
             let message = format!(
                 "no column is recognized as {name}, which is required to find data subjects in target {target}"
             );
-            ambiguities.push(Ambiguity {
-                message: message + &list_candidates(&candidates),
-                choices: column_choices(&candidates, &name),
-            });
+            ambiguities.push(Ambiguity::with_choices(
+                message + &list_candidates(&candidates),
+                column_choices(&candidates, &name),
+            ));
         }
     }
 }

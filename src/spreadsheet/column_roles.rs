@@ -9,7 +9,6 @@ use crate::column_names::{
     ColumnTopic, column_topic, is_email_identifier, is_same_identifier, normalize,
 };
 use crate::columns::{Column, ColumnRole};
-use crate::exclusions::find_stop_phrase;
 use crate::grid::{Grid, Row, column_letters, parse_column_letters};
 use crate::settings::{Ambiguity, ImportSettings, WorkflowContext};
 use crate::suggestions::{column_choices, identifier_columns, list_candidates};
@@ -105,14 +104,13 @@ pub fn assign_roles(
             conflicting => ambiguities.push(ambiguous_role(&columns, conflicting, &role)),
         }
     }
-    // A tracker may have several status columns. Under a name such as "Date withdrawn", any value
-    // marks its row.
+    // A tracker may have several status columns.
     for column in columns
         .iter_mut()
         .filter(|c| is_unassigned(c) && c.role == ColumnRole::Unused)
     {
         let name = column.name.as_deref().unwrap_or_default();
-        if column_topic(name) == Some(ColumnTopic::Status) || find_stop_phrase(name).is_some() {
+        if column_topic(name) == Some(ColumnTopic::Status) {
             column.role = ColumnRole::Status;
         }
     }
@@ -221,7 +219,7 @@ fn missing_identifier(rows: &[&Row], columns: &[Column], workflow: &WorkflowCont
         workflow.identifiers.join(", "),
         list_candidates(&candidates)
     );
-    Ambiguity { message, choices }
+    Ambiguity::with_choices(message, choices)
 }
 
 /// Returns whether the settings assign a role to `column` or ignore it.

@@ -112,6 +112,20 @@ pub fn parse_date(text: &str) -> ParsedDate {
     }
 }
 
+/// Returns whether `text` has words or a question mark, which [`parse_date`] would ignore.
+pub(crate) fn has_remark(text: &str) -> bool {
+    let is_part_of_date = |word: &str| {
+        ["", "T", "Z", "AM", "PM", "UTC"]
+            .iter()
+            .any(|part| part.eq_ignore_ascii_case(word))
+            || parse_month_name(word).is_some()
+    };
+    text.contains('?')
+        || !text
+            .split(|c: char| !c.is_alphabetic())
+            .all(is_part_of_date)
+}
+
 /// Splits a date into (numbers, months given by name, whether it is dot-separated). The time of day
 /// is ignored. A date is dot-separated if it contains a dot, and no slash or hyphen.
 fn tokenize(text: &str) -> (Vec<i32>, Vec<i8>, bool) {

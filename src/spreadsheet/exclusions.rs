@@ -5,10 +5,11 @@
 //! (`submit`) or skipped (`skip`). The rows form groups, and the `rows` setting holds the
 //! decision for each group by its key:
 //!
-//! - `D:Rejected`: the rows with the status "Rejected" in column D
+//! - `D:Rejected`: the rows with the value "Rejected" in column D
 //! - `struck`: the struck-through rows
 //! - `below:4`: the rows below the heading in row 4
-//! - `D:*` and `below:*` (wildcards): all other statuses in column D, and all other headings
+//! - `D:*` and `below:*` (wildcards): all other values in column D, and all other headings. Outside
+//!   a status column, `D:*` covers only the cells that `unread_cells` asks about.
 //!
 //! An undecided group becomes an ambiguity: a question that the user must answer.
 //!
@@ -43,9 +44,8 @@ const STRUCK_REASON: &str = "struck through";
 pub(crate) const HIDDEN_REASON: &str = "hidden";
 const HIDDEN_AND_STRUCK_REASON: &str = "hidden and struck through";
 
-/// Phrases that mark a row as not to be submitted, in any column except the data subject's message.
-/// The last three are the reasons in a results file, which has lost the formatting of the original.
-const STOP_PHRASES: [&str; 28] = [
+/// Phrases that make a row without request data a heading, even if its shape does not.
+const STOP_PHRASES: [&str; 25] = [
     "do not delete",
     "don't delete",
     "do not erase",
@@ -71,9 +71,6 @@ const STOP_PHRASES: [&str; 28] = [
     "annulée",
     "rechazada",
     "retirada",
-    HIDDEN_AND_STRUCK_REASON,
-    STRUCK_REASON,
-    HIDDEN_REASON,
 ];
 /// Statuses that need no confirmation if every row has the same one.
 const OPEN_STATUSES: [&str; 8] = [
@@ -132,7 +129,7 @@ pub(crate) fn exclude_rows(
     groups.extend(
         columns
             .iter()
-            .flat_map(|column| status_groups(&data_rows, column)),
+            .flat_map(|column| status_groups(&data_rows, width, column, settings)),
     );
 
     let mut undecided = Vec::new();
@@ -233,7 +230,7 @@ impl RowGroup {
     }
 }
 
-fn group_ambiguity(text: String, key: &str) -> Ambiguity {
+pub(crate) fn group_ambiguity(text: String, key: &str) -> Ambiguity {
     Ambiguity::new(
         text,
         "rows",
@@ -250,7 +247,7 @@ fn is_same_key(left: &str, right: &str) -> bool {
 }
 
 /// Returns the user's decision for the group `key`, or else the one for its wildcard.
-fn configured_action(settings: &ImportSettings, key: &str) -> Option<RowAction> {
+pub(crate) fn configured_action(settings: &ImportSettings, key: &str) -> Option<RowAction> {
     let find = |key: &str| {
         settings
             .row_groups
@@ -259,6 +256,20 @@ fn configured_action(settings: &ImportSettings, key: &str) -> Option<RowAction> 
     };
     let (_, action) = find(key).or_else(|| find(&wildcard_key(key)?))?;
     Some(*action)
+}
+
+/// Returns the user's decisions about `column`, each with its value or wildcard.
+pub(crate) fn decisions_for<'s>(
+    settings: &'s ImportSettings,
+    column: &Column,
+) -> impl Iterator<Item = (&'s str, RowAction)> + use<'s> {
+    let letters = column_letters(column.index);
+    settings.row_groups.iter().filter_map(move |(key, action)| {
+        let (scope, label) = key.split_once(':')?;
+        scope
+            .eq_ignore_ascii_case(&letters)
+            .then_some((label, *action))
+    })
 }
 
 /// Reports a `skip` decision whose key matches no group, if the corresponding wildcard is set
@@ -291,18 +302,36 @@ fn struck_group(grid: &Grid, rows: &[&Row]) -> Option<RowGroup> {
     })
 }
 
-/// Groups rows by their value in a status column, or by the stop phrase in another column.
-fn status_groups(rows: &[&Row], column: &Column) -> Vec<RowGroup> {
-    let label = |row: &Row| match (&column.role, row.cell(column.index)) {
-        (ColumnRole::Status, None) => Some(EMPTY_LABEL.to_owned()),
-        (ColumnRole::Status, Some(cell)) if cell.text.trim() == "*" => {
-            Some(ASTERISK_LABEL.to_owned())
-        }
-        (ColumnRole::Status, Some(cell)) => {
-            Some(cell.text.split_whitespace().collect::<Vec<_>>().join(" "))
-        }
-        (ColumnRole::Message, _) | (_, None) => None,
-        (_, Some(cell)) => cell_stop_phrase(cell).map(str::to_owned),
+/// Returns the form that a cell's value has in the key of a group.
+pub(crate) fn status_label(cell: &Cell) -> String {
+    match cell.text.trim() {
+        "*" => ASTERISK_LABEL.to_owned(),
+        text => text.split_whitespace().collect::<Vec<_>>().join(" "),
+    }
+}
+
+/// Groups rows by their value in a status column. In another column, a value has a group only if
+/// the user has named it, or if it records the formatting that a results file has lost.
+fn status_groups(
+    rows: &[&Row],
+    width: usize,
+    column: &Column,
+    settings: &ImportSettings,
+) -> Vec<RowGroup> {
+    let is_status = column.role == ColumnRole::Status;
+    let mut named: Vec<&str> = decisions_for(settings, column)
+        .map(|(label, _)| label)
+        .collect();
+    if column.index == width + RESULT_COLUMNS.len() - 1 {
+        named.extend([HIDDEN_AND_STRUCK_REASON, STRUCK_REASON, HIDDEN_REASON]);
+    }
+    if !is_status && named.is_empty() {
+        return Vec::new();
+    }
+    let label = |row: &Row| match row.cell(column.index) {
+        None => is_status.then(|| EMPTY_LABEL.to_owned()),
+        Some(cell) => Some(status_label(cell))
+            .filter(|label| is_status || named.iter().any(|name| is_same_key(name, label))),
     };
     let mut groups = BTreeMap::<String, RowGroup>::new();
     for row in rows {
@@ -334,13 +363,9 @@ fn cell_stop_phrase(cell: &Cell) -> Option<&'static str> {
     if cell.kind == CellKind::Number || cell.kind == CellKind::DateTime {
         return None;
     }
-    find_stop_phrase(&cell.text)
-}
-
-/// Returns the first of [`STOP_PHRASES`] that `text` contains. Email addresses such as
-/// `hidden@example.com` are not searched.
-pub(crate) fn find_stop_phrase(text: &str) -> Option<&'static str> {
-    let words: Vec<&str> = text
+    // An address such as `denied@example.com` is not a phrase.
+    let words: Vec<&str> = cell
+        .text
         .split_whitespace()
         .filter(|word| !word.contains('@'))
         .collect();
@@ -390,16 +415,7 @@ fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, H
     }
     // Any text is a valid customer number. It is a caption only in a column whose other values look
     // different.
-    let is_code = |text: &str| text.contains(|c: char| c.is_ascii_digit()) && !has_words(text);
-    let holds_codes = |column: &Column| {
-        let cells = rows
-            .iter()
-            .take(200)
-            .filter_map(|row| row.cell(column.index));
-        let (codes, others): (Vec<_>, Vec<_>) = cells.partition(|cell| is_code(&cell.text));
-        codes.len() > others.len()
-    };
-    let code_columns: Vec<bool> = columns.iter().map(holds_codes).collect();
+    let code_columns: Vec<bool> = columns.iter().map(|c| holds_codes(rows, c)).collect();
     let classify = |row: &Row, after_gap: bool| {
         let filled = || {
             columns
@@ -451,6 +467,21 @@ fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, H
         }
     }
     headings
+}
+
+/// Returns whether `text` looks like a customer number.
+pub(crate) fn is_code(text: &str) -> bool {
+    text.contains(|c: char| c.is_ascii_digit()) && !has_words(text)
+}
+
+/// Returns whether most of the first values in `column` look like customer numbers.
+pub(crate) fn holds_codes(rows: &[&Row], column: &Column) -> bool {
+    let cells = rows
+        .iter()
+        .take(200)
+        .filter_map(|row| row.cell(column.index));
+    let (codes, others): (Vec<_>, Vec<_>) = cells.partition(|cell| is_code(&cell.text));
+    codes.len() > others.len()
 }
 
 /// Returns whether `text` has several words, at least one of which is too long to be part of a code

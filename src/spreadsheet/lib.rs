@@ -13,14 +13,14 @@
 //! - [`csv_export`]: writes other CSV exports
 //! - `workbook`, `formatting`, `delimited`: read a workbook or text file into a `loaded_sheet`
 //! - `ambiguities`: checks the data rows for ambiguities
-//! - `flag_columns`: finds unused columns that may exempt rows from a deletion
+//! - `unread_cells`: asks about content that the import does not interpret, such as notes
 //! - `opt_out_phrases`: reads the words of an opt-out
 //! - `suggestions`: suggests columns by their content if no name is recognized
 //! - `result_columns`: names the columns that hold the outcome of each row
 //!
 //! The crate performs no I/O and does not read the clock. It never guesses when the input has two
-//! interpretations. Personal data appears only in the parsed cells and requests and in the samples,
-//! not in the messages that describe a spreadsheet.
+//! interpretations. Personal data appears only in the parsed cells and requests, in the samples and
+//! in the values of an ambiguity, not in the messages that describe a spreadsheet.
 
 pub mod column_names;
 pub mod column_roles;
@@ -44,12 +44,12 @@ pub mod summary;
 
 mod ambiguities;
 mod delimited;
-mod flag_columns;
 mod formatting;
 mod loaded_sheet;
 mod opt_out_phrases;
 mod result_columns;
 mod suggestions;
+mod unread_cells;
 mod workbook;
 
 use grid::Grid;
@@ -64,10 +64,7 @@ pub struct SpreadsheetError(pub Ambiguity);
 
 impl SpreadsheetError {
     fn new(message: impl Into<String>) -> Self {
-        Self(Ambiguity {
-            message: message.into(),
-            choices: Vec::new(),
-        })
+        Self(Ambiguity::with_choices(message, Vec::new()))
     }
 }
 

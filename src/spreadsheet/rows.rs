@@ -15,7 +15,6 @@ use jiff::tz::TimeZone;
 use crate::column_names::{IdentifierFormat, normalize};
 use crate::columns::{Column, ColumnRole};
 use crate::dates::{self, ParsedDate, ReceiptTime};
-use crate::flag_columns::check_flag_columns;
 use crate::grid::{Grid, Row};
 use crate::identifiers::{parse_identifier_values, strip_apostrophe};
 use crate::purposes::parse_purposes;
@@ -25,6 +24,7 @@ use crate::requests::ImportedRequest;
 use crate::settings::{
     Ambiguity, DateOrder, DigitCount, ImportSettings, RowAction, WorkflowContext,
 };
+use crate::unread_cells::UnreadCells;
 use crate::{exclusions, result_columns};
 
 /// The limit that the gateway (the HTTPS API for privacy requests) sets for a request's message.
@@ -177,18 +177,7 @@ impl<'t> RowParser<'t> {
             self.settings,
             ambiguities,
         );
-        if self.settings.kind == Some(PrivacyRequestKind::Deletion) {
-            let untyped_rows = candidate_rows.into_iter().filter(|row| {
-                !excluded.contains_key(&row.number) && self.request_type_text(row).is_none()
-            });
-            let rows: Vec<&Row> = untyped_rows.collect();
-            ambiguities.extend(check_flag_columns(
-                &rows,
-                width,
-                self.columns,
-                self.settings,
-            ));
-        }
+        let mut unread = UnreadCells::new(&candidate_rows, width, self.columns, self.settings);
         let (mut dispositions, mut first_by_digest) = (Vec::new(), HashMap::new());
         let mut questions = BTreeMap::new();
         for row in data_rows {
@@ -213,6 +202,11 @@ impl<'t> RowParser<'t> {
                 continue;
             }
             match self.parse_requests(row, &mut questions) {
+                Ok(requests) if unread.check_row(row, &requests) == RowAction::Skip => {
+                    let formatting = exclusions::formatting_reason(grid, row, width, self.settings);
+                    let reason = formatting.unwrap_or("left out by note");
+                    dispositions.push((row.number, RowDisposition::Skipped(reason)));
+                }
                 Ok(requests) => {
                     for request in requests {
                         let disposition = deduplicate(
@@ -230,6 +224,7 @@ impl<'t> RowParser<'t> {
             }
         }
         ambiguities.extend(questions.into_values().take(MAX_UNKNOWN_LABELS));
+        ambiguities.extend(unread.questions());
         dispositions
     }
 

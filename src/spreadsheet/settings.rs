@@ -303,6 +303,9 @@ pub struct Ambiguity {
     pub message: String,
     /// Alternative settings that would resolve the ambiguity.
     pub choices: Vec<SettingChoice>,
+    /// The cells that the user must see to answer, one per line. They may hold personal data, and
+    /// must not be logged.
+    pub values: Vec<String>,
 }
 
 /// A setting and value that would resolve an ambiguity.
@@ -324,9 +327,14 @@ impl Ambiguity {
             setting,
             value: value.into(),
         };
+        Self::with_choices(message, values.into_iter().map(choice).collect())
+    }
+
+    pub(crate) fn with_choices(message: impl Into<String>, choices: Vec<SettingChoice>) -> Self {
         Self {
             message: message.into(),
-            choices: values.into_iter().map(choice).collect(),
+            choices,
+            values: Vec::new(),
         }
     }
 }

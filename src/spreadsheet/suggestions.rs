@@ -139,7 +139,7 @@ fn name_contains_any(column: &Column, parts: &str) -> bool {
 
 /// Returns whether a column counts 1, 2, 3. Used as customer numbers, these values would select
 /// unrelated customers.
-pub(crate) fn is_row_counter(rows: &[&Row], column: &Column) -> bool {
+fn is_row_counter(rows: &[&Row], column: &Column) -> bool {
     let cells = rows
         .iter()
         .take(SAMPLE_ROWS)

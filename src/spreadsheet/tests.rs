@@ -161,7 +161,10 @@ Summe;2;;;;
         actual[4].1.contains("the request type is missing"),
         "{actual:?}"
     );
-    assert_eq!(offered_choices(&spreadsheet), Vec::<String>::new());
+    assert_eq!(
+        offered_choices(&spreadsheet),
+        ["rows D:*=skip, rows D:*=submit"]
+    );
 }
 
 #[test]

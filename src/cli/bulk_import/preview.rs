@@ -1,7 +1,7 @@
 //! Renders the text output of `kubectl domicile import`, which submits a privacy request for each row
 //! of a spreadsheet: a preview before the submission, and a summary after it.
 //!
-//! Only the preview's sample values contain identifiers of data subjects, such as email addresses.
+//! Only the preview's samples and the values below its questions contain personal data.
 
 use std::path::Path;
 
@@ -122,6 +122,11 @@ pub fn render(file: &str, parsed: &ParsedSpreadsheet, with_samples: bool) -> Str
     for ambiguity in &parsed.ambiguities {
         for line in format!("- {}", format_ambiguity(ambiguity)).lines() {
             out.push_line(format!("  {line}"));
+        }
+        if with_samples {
+            for value in &ambiguity.values {
+                out.push_line(format!("        {value}"));
+            }
         }
     }
     out.into_string()

@@ -64,7 +64,17 @@ people.csv: UTF-8, separated by \";\"
     assert_eq!(output, expected);
     let resolved = preview::render(
         "people.csv",
-        &parse_csv(text, &["--received", "2026-12-01", "--column", "E="]),
+        &parse_csv(
+            text,
+            &[
+                "--received",
+                "2026-12-01",
+                "--column",
+                "E=",
+                "--column",
+                "C=",
+            ],
+        ),
         false,
     );
     assert!(
@@ -111,6 +121,28 @@ fn preview_asks_about_an_unknown_label() {
         (answered.ambiguities.len(), answered.requests().len()),
         (0, 1)
     );
+}
+
+#[test]
+fn preview_shows_notes_only_with_the_samples() {
+    let text = "Customer ID,Request,Received,Notes\n815,Delete,2026-12-14,\n816,Delete,2026-12-14,ID check failed\n";
+    let parsed = parse_csv(text, &[]);
+    let output = preview::render("people.csv", &parsed, true);
+    assert!(
+        output.ends_with(
+            "--rows 'D:*=skip', --rows 'D:*=submit'\n        row 3: \"ID check failed\"\n"
+        ),
+        "{output}"
+    );
+    for unattended in [
+        preview::render("people.csv", &parsed, false),
+        json::document("people.csv", &parsed, None).to_string(),
+    ] {
+        assert!(
+            unattended.contains("from row 3") && !unattended.contains("ID check"),
+            "{unattended}"
+        );
+    }
 }
 
 #[test]

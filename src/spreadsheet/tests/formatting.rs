@@ -304,7 +304,7 @@ fn xls_numbers_and_strikethrough_are_read() {
     );
     let workbook = xls(&[number(1, 1, 4891.0), two_cells, number(3, 3, 12_345_678.0)]);
     assert_eq!(
-        offered_choices(&parse_customer_list(&workbook, &[])),
+        offered_choices(&parse_customer_list(&workbook, &["A:*=submit"])),
         [STRUCK_CHOICES]
     );
     assert_eq!(

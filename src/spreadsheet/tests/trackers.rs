@@ -104,20 +104,87 @@ fn uniform_status_needs_a_decision_unless_open() {
     assert_eq!(submitted_rows(&table("Open")), [2]);
 }
 
-#[test]
-fn stop_phrases_count_in_any_column_but_the_message() {
-    let text = "\
-Email,Request,State,Message
-a@b.example,Deletion (withdrawn),CA,
-b@b.example,Deletion,On legal hold since May,
-c@b.example,Deletion,VA,I have withdrawn my consent
+const NOTES: &str = "\
+Email,Request,Notes,Handled by
+a@b.example,Delete,,Al
+b@b.example,Delete,changed her mind - do not action,Bo
+c@b.example,Delete,ID check failed,Al
+d@b.example,Delete,cancelled,Al
+e@b.example,Delete,litigation pending - keep,Al
+f@b.example,Access,by phone,Al
 ";
+
+#[test]
+fn every_note_is_shown_and_needs_a_decision() {
+    let read = |answers: &[(&str, &str)]| parse(NOTES, &[&[RECEIVED], answers].concat());
+    let table = read(&[]);
+    assert_eq!(undecided_groups(&table), ["C:*", "D:*"]);
     assert_eq!(
-        undecided_groups(&parse(text, &[RECEIVED])),
-        ["B:withdrawn", "C:legal hold"]
+        table.ambiguities[0].values,
+        [
+            "row 3: \"changed her mind - do not action\"",
+            "row 4: \"ID check failed\"",
+            "row 5: \"cancelled\"",
+            "row 6: \"litigation pending - keep\"",
+            "row 7: \"by phone\""
+        ]
     );
-    let choices = [RECEIVED, ("rows", "B:*=skip"), ("rows", "C:*=skip")];
-    assert_eq!(submitted_rows(&parse(text, &choices)), [4]);
+    let staff = ("rows", "D:*=submit");
+    // An answer for one note does not decide the others.
+    let table = read(&[staff, ("rows", "C:cancelled=skip")]);
+    assert_eq!(undecided_groups(&table), ["C:*"]);
+    assert_eq!(table.ambiguities[0].values.len(), 4);
+    let skip = ("rows", "C:*=skip");
+    assert_eq!(submitted_rows(&read(&[staff, skip])), [2]);
+    let table = read(&[staff, skip, ("rows", "C:By phone=submit")]);
+    assert_eq!(submitted_rows(&table), [7, 2]);
+    assert_eq!(submitted_rows(&read(&[staff, ("column", "C=")])).len(), 6);
+    // No other answer submits the rows that a partial or misspelled value was meant to skip.
+    for rest in [("column", "C="), ("rows", "C:*=submit")] {
+        let table = read(&[staff, rest, ("rows", "C:litigation=skip")]);
+        assert_eq!(table.ambiguities.len(), 1);
+    }
+}
+
+#[test]
+fn large_column_is_one_question_that_shows_its_outlier() {
+    let mut values: Vec<String> = (0..500).map(|n| format!("T-{n}")).collect();
+    values[321] += " but wait for legal";
+    let table = parse_with_column("Ticket", &values.join("|"));
+    assert_eq!(undecided_groups(&table), ["B:*"]);
+    let shown = &table.ambiguities[0].values;
+    assert_eq!(
+        shown[4..],
+        [
+            "row 323: \"T-321 but wait for legal\"",
+            "other values, see the file: 495"
+        ]
+    );
+}
+
+#[test]
+fn message_needs_a_decision_only_for_a_deletion() {
+    let text =
+        "Email,Request,Message\na@b.example,Delete,only my photos\nb@b.example,Correction,Lind\n";
+    assert_eq!(undecided_groups(&parse(text, &[RECEIVED])), ["C:*"]);
+    let table = parse(text, &[RECEIVED, ("rows", "C:*=skip")]);
+    assert_eq!(submitted_rows(&table), [3]);
+}
+
+#[test]
+fn remark_next_to_a_date_needs_a_decision() {
+    for date in [
+        "2026-12-01 wait",
+        "01.12.2026 (wait)",
+        "2026-12-01 10:00 wait",
+        "1 Dec 2026 wait",
+    ] {
+        let table = parse(
+            &format!("Email,Received\na@b.example,{date}\n"),
+            &[DELETION],
+        );
+        assert_eq!(undecided_groups(&table), ["B:*"], "{date}");
+    }
 }
 
 #[test]
@@ -125,7 +192,7 @@ fn row_with_status_values_is_not_mistaken_for_header() {
     let text = "Email,Identity,Step\na@b.example,,\nb@b.example,Verified,Rejected\nc@b.example,,\n";
     assert_eq!(
         undecided_groups(&parse(text, &[DELETION, RECEIVED])),
-        ["C:rejected"]
+        ["B:*", "C:*"]
     );
     let headerless = "a@b.example,\nb@b.example,Rejected\nc@b.example,\n";
     let choices = [
@@ -138,26 +205,23 @@ fn row_with_status_values_is_not_mistaken_for_header() {
 }
 
 #[test]
-fn column_named_with_stop_phrase_is_a_status_column() {
-    for name in ["Cancelled", "Do not delete", "Date withdrawn"] {
-        let text = format!("Email,{name}\na@b.example,\nb@b.example,x\n");
+fn remark_next_to_an_identifier_needs_a_decision() {
+    for (identifier, plain, remark) in [
+        (
+            "email",
+            "hidden@b.example",
+            "Ada <a@b.example> (ask Bo first)",
+        ),
+        ("customerId", "4711", "4712 (ask Bo first)"),
+    ] {
+        let text = format!("{identifier},Request\n{plain},Delete\n{remark},Delete\n");
+        let read = |choices: &[(&str, &str)]| try_parse(&text, identifier, choices).unwrap();
+        assert_eq!(undecided_groups(&read(&[RECEIVED])), ["A:*"]);
         assert_eq!(
-            undecided_groups(&parse(&text, &[DELETION, RECEIVED])),
-            ["B:(empty)", "B:x"],
-            "{name}"
+            submitted_rows(&read(&[RECEIVED, ("rows", "A:*=skip")])),
+            [2]
         );
     }
-}
-
-#[test]
-fn stop_phrase_next_to_email_address_needs_a_decision() {
-    let text = "Email\nhidden@b.example\nAda <a@b.example> (withdrawn)\n";
-    assert_eq!(
-        undecided_groups(&parse(text, &[DELETION, RECEIVED])),
-        ["A:withdrawn"]
-    );
-    let choices = [DELETION, RECEIVED, ("rows", "A:withdrawn=skip")];
-    assert_eq!(submitted_rows(&parse(text, &choices)), [2]);
 }
 
 #[test]
@@ -210,6 +274,8 @@ fn incomplete_request_does_not_end_a_section() {
         RECEIVED,
         ("rows", "below:3=skip"),
         ("rows", "below:*=submit"),
+        ("column", "First="),
+        ("column", "Last="),
     ];
     assert_eq!(submitted_rows(&parse(text, &choices)), [2]);
 }
@@ -243,7 +309,7 @@ fn never_uses_or_suggests_agent_email_address() {
         )
     };
     let recognized = table("Agent email,Consumer email");
-    assert_eq!(submitted_rows(&recognized), [2]);
+    assert_eq!(undecided_groups(&recognized), ["A:*"]);
     assert_eq!(
         recognized.samples()[0].text,
         "deletion, email \"ag1@example.com\", received 2026-12-01"
@@ -274,7 +340,10 @@ fn suggests_date_column_but_not_current_date() {
         offered_choices(&parse(text, &[])),
         ["column C=received, received YYYY-MM-DD"]
     );
-    let table = parse(text, &[("column", "C=received")]);
+    let table = parse(
+        text,
+        &[("column", "C=received"), ("column", "D="), ("column", "E=")],
+    );
     assert_eq!(submitted_rows(&table), [2]);
     assert!(table.samples()[0].text.ends_with("received 2026-12-14"));
 }
@@ -376,7 +445,7 @@ fn flag_columns_need_a_decision_before_all_rows_are_deleted() {
         try_parse(
             text,
             "customerId",
-            &[&[DELETION, RECEIVED], answers].concat(),
+            &[&[DELETION, RECEIVED, ("column", "B=")], answers].concat(),
         )
         .unwrap()
     };
@@ -391,10 +460,6 @@ fn flag_columns_need_a_decision_before_all_rows_are_deleted() {
     assert_eq!(undecided_groups(&read(text, &answers)), ["C:no", "C:yes"]);
     answers.extend([("rows", "C:no=skip"), ("rows", "C:yes=submit")]);
     assert_eq!(submitted_rows(&read(text, &answers)), [3]);
-    assert_eq!(
-        submitted_rows(&parse(text, &[RECEIVED, ("kind", "access")])),
-        [2, 3]
-    );
 }
 
 /// Parses a list of deletions with a second column. `values` are separated by `|`.
@@ -410,20 +475,12 @@ fn parse_with_column(name: &str, values: &str) -> ParsedSpreadsheet {
 }
 
 #[test]
-fn flag_column_is_recognized_by_its_shape() {
+fn column_whose_empty_cells_may_mean_no_is_offered_as_a_status() {
     for (name, values) in [
-        ("Extra", "No"),
-        ("Extra", "TRUE|FALSE"),
         ("Extra", "1|0"),
-        ("Extra", "1.0|"),
-        ("Extra", "ja|nein (Rechnung 2026)|später"),
         ("Extra", "✓|"),
         ("", "|x"),
-        ("Extra", "keep|purge|purge"),
-        ("Extra", "|still a customer|"),
-        ("Extra", "Delete|Keep"),
-        ("Extra", "Access"),
-        ("Törlés?", "nem"),
+        ("Törlés?", "igen|"),
         ("Löschen", "später"),
     ] {
         assert_eq!(
@@ -439,25 +496,18 @@ fn flag_column_is_recognized_by_its_shape() {
 }
 
 #[test]
-fn unrelated_column_needs_no_decision() {
+fn unused_column_needs_a_decision_unless_it_is_empty() {
     for (name, values) in [
-        ("Name", "Ada"),
-        ("Name", "Ada|J. Smith||王"),
-        ("What is your name?", "Ada|Bob|Cy|Dee"),
-        ("Joined", "2020-01-05|2020-01-05|"),
-        ("No.", "1|2"),
-        ("Orders", "|7|"),
-        ("Zip", "60601|60601|10115"),
-        ("Shop", "Berlin|Berlin|Berlin"),
-        ("Notes", "||"),
-        ("Extra", "Delete|Erasure"),
+        ("Extra", "No"),
+        ("Extra", "keep|purge|purge"),
+        ("Name", "Ada|Bob (deceased)"),
+        ("Date withdrawn", "2026-12-05|"),
+        ("", "|see mail from legal"),
     ] {
-        assert_eq!(
-            parse_with_column(name, values).ambiguities,
-            [],
-            "{name}: {values}"
-        );
+        let table = parse_with_column(name, values);
+        assert_eq!(undecided_groups(&table), ["B:*"], "{name}: {values}");
     }
+    assert_eq!(parse_with_column("Notes", "||").ambiguities, []);
 }
 
 #[test]

@@ -201,6 +201,26 @@ async fn deletes_no_row_until_flag_columns_are_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletes_no_row_until_its_note_is_shown_and_decided() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let today = Timestamp::now().strftime("%F");
+        let csv = format!("Email,Request,Received,Notes\nkept@mail.example,Delete,{today},ID check failed\nerased@mail.example,Delete,{today},\n");
+        let questions = upload(&fixture, &csv).await;
+        assert!(questions.text.contains("ID check failed"), "{}", questions.text);
+        submit_multipart_form(&fixture, &questions, IMPORT_PATH, &[("do", "file")]).await;
+        assert!(fixture.ledger.counts().await.empty);
+
+        let answers = [("say.rows", "D:*=skip"), ("do", "look")];
+        let preview = submit_multipart_form(&fixture, &questions, IMPORT_PATH, &answers).await;
+        let results = submit_multipart_form(&fixture, &preview, IMPORT_PATH, &[("do", "file")]).await;
+        assert!(results.text.contains(">1 submitted<") && results.text.contains("left out by note"), "{}", results.text);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn imports_tracker_by_status_with_previewed_values() {
     with_timeout(async {
         let mut fixture = DeskFixture::new().await;

@@ -8,6 +8,7 @@
 //! - `column.N`: what a column holds
 //! - `say.SETTING.N`: the answer to a question on this page
 
+use domicile_spreadsheet::columns::{Column, ColumnRole};
 use domicile_spreadsheet::exclusions::describe_row_group;
 use domicile_spreadsheet::settings::{
     ImportSettings, RowAction, SettingError, parse_purpose_setting, parse_row_action,
@@ -107,13 +108,23 @@ pub(super) fn describe_choice(
 ) -> String {
     let (key, selection) = value.rsplit_once('=').unwrap_or(("", value));
     let submits = matches!(parse_row_action(selection), Ok(RowAction::Submit));
+    let find_column = |letters: &str| {
+        let mut columns = sheet?.columns.iter();
+        columns.find(|c| column_letters(c.index) == letters)
+    };
+    let describe_rows = || match key.strip_suffix(":*").and_then(find_column) {
+        Some(column) if column.role != ColumnRole::Status => {
+            format!("rows with such content in column {}", column.title())
+        }
+        _ => describe_row_group(key),
+    };
     match (setting, value) {
         ("dates", "day-first") => "Day first, as in 31/12/2026".to_owned(),
         ("dates", _) => "Month first, as in 12/31/2026".to_owned(),
         ("hidden-rows", _) if submits => "Include hidden rows".to_owned(),
         ("hidden-rows", _) => "Skip hidden rows".to_owned(),
-        ("rows", _) if submits => format!("Submit {}", describe_row_group(key)),
-        ("rows", _) => format!("Skip {}", describe_row_group(key)),
+        ("rows", _) if submits => format!("Submit {}", describe_rows()),
+        ("rows", _) => format!("Skip {}", describe_rows()),
         ("header", "0") => "No header row: the first row is a request".to_owned(),
         ("header", row) => format!("The column names are in row {row}"),
         ("received", day) => format!("Received on {}", format_iso_date(day.to_owned())),
@@ -131,10 +142,7 @@ pub(super) fn describe_choice(
         ("digits", _) if selection == "any" => format!("No leading zeros are missing in {key}"),
         ("digits", _) => format!("{key} has {selection} digits: restore the leading zeros"),
         ("column", _) => {
-            let columns = sheet.map(|sheet| sheet.columns.iter());
-            let column = columns
-                .and_then(|mut remaining| remaining.find(|c| column_letters(c.index) == key));
-            let title = column.map_or_else(|| key.to_owned(), |column| column.title());
+            let title = find_column(key).map_or_else(|| key.to_owned(), Column::title);
             format!("Column {title}: {}", column_label(selection, labels))
         }
         _ => value.to_owned(),

@@ -2,7 +2,7 @@
 //! column mapping, questions about ambiguities, sample requests, and the rows that cannot be
 //! submitted.
 //!
-//! Only the samples contain data subjects' identifiers. This module performs no I/O.
+//! Only the samples and the values of questions contain personal data. This module performs no I/O.
 
 use domicile_api::rights_workflow::Regime;
 use domicile_requests::model::Channel;
@@ -50,6 +50,8 @@ pub(super) enum InputControl {
 /// A question that resolves an ambiguity.
 pub(super) struct Question {
     pub(super) prompt: String,
+    /// The cells that the question is about.
+    pub(super) values: Vec<String>,
     /// The HTML field name.
     pub(super) field: String,
     pub(super) control: InputControl,
@@ -113,8 +115,16 @@ impl SheetPreview {
         let summary = sheet.summary();
         // Only its drop-down list carries the user's choice for a column to the next page.
         let is_chosen = |column: &Column| choices.column_mapping(column.index).is_some();
+        let has_question = |column: &Column| {
+            let prefix = format!("{}:", column_letters(column.index));
+            let mut offered = sheet.ambiguities.iter().flat_map(|a| &a.choices);
+            offered.any(|choice| choice.value.starts_with(&prefix))
+        };
         let relevant = sheet.columns.iter().filter(|column| {
-            column.name.is_some() || column.role != ColumnRole::Unused || is_chosen(column)
+            column.name.is_some()
+                || column.role != ColumnRole::Unused
+                || is_chosen(column)
+                || has_question(column)
         });
         let (displayed, hidden): (Vec<_>, Vec<_>) = relevant
             .enumerate()
@@ -208,6 +218,7 @@ fn kind_question(n: usize, value: &str, default_label: &str) -> Question {
     let kinds = kinds.into_iter().filter(|kind| kind.label != default_label);
     Question {
         prompt: value.to_owned(),
+        values: Vec::new(),
         field: format!("say.kind.w{n}"),
         control: InputControl::Select,
         options: std::iter::once(default_option).chain(kinds).collect(),
@@ -248,12 +259,12 @@ pub(super) fn ambiguity_questions(
             .choices
             .chunk_by(|left, right| left.setting == right.setting);
         let first: &[settings::SettingChoice] = settings.next().unwrap_or_default();
-        let others = settings.map(|options| ("Or, for all rows:", options));
-        std::iter::once((ambiguity.message.as_str(), first)).chain(others)
+        let others = settings.map(|options| ("Or, for all rows:", Vec::new(), options));
+        std::iter::once((ambiguity.message.as_str(), ambiguity.values.clone(), first)).chain(others)
     });
     alternatives
         .enumerate()
-        .map(|(n, (prompt, options))| {
+        .map(|(n, (prompt, values, options))| {
             let setting = options.first().map_or("", |choice| choice.setting);
             let mut choices: Vec<FormOption> = options
                 .iter()
@@ -282,6 +293,7 @@ pub(super) fn ambiguity_questions(
             };
             Question {
                 prompt: prompt.to_owned(),
+                values,
                 field: format!("say.{setting}.{n}"),
                 control,
                 options: choices,
