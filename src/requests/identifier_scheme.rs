@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_api::rights_targets::{Comparison, ComparisonMode, OptOutRule, RetainRule};
+use domicile_shared::target_error::{FailureReason, TargetError};
 use uuid::Uuid;
 
 use crate::identifier_variants::{
@@ -33,6 +34,17 @@ fn is_random_uuid(value: &str) -> bool {
     Uuid::try_parse(value).is_ok_and(|uuid| matches!(uuid.get_version_num(), 4 | 7))
 }
 
+fn pairing_error(names: &[String]) -> TargetError {
+    TargetError::new(
+        FailureReason::Identifier,
+        format!(
+            "the values of {} can combine into the key of another person's account: submit a separate request for each account, \
+             with one value for each part of its key",
+            names.join(" and ")
+        ),
+    )
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct IdentifierScheme {
     /// The current name of each renamed identifier, by its former name.
@@ -47,6 +59,8 @@ pub struct IdentifierScheme {
     exact_names: BTreeSet<String>,
     /// The sorted names of each set of identifiers by which a rule selects one data subject.
     pub unique_sets: BTreeSet<Vec<String>>,
+    /// The sorted names of each set of identifiers that a rule uses together, also with a join.
+    pub(crate) joint_sets: BTreeSet<Vec<String>>,
 }
 
 impl IdentifierScheme {
@@ -109,6 +123,8 @@ impl IdentifierScheme {
             }
         }
         scheme.unique_sets.retain(|set| !set.is_empty());
+        scheme.joint_sets.extend(scheme.unique_sets.clone());
+        scheme.joint_sets.retain(|set| set.len() > 1);
         scheme
     }
 
@@ -118,9 +134,11 @@ impl IdentifierScheme {
         compare: &[Comparison],
         is_unique: bool,
     ) {
+        let names = Vec::from_iter(BTreeSet::from_iter(columns.values().cloned()));
         if is_unique {
-            let names = BTreeSet::from_iter(columns.values().cloned());
-            self.unique_sets.insert(Vec::from_iter(names));
+            self.unique_sets.insert(names);
+        } else {
+            self.joint_sets.insert(names);
         }
         let exact = compare.iter().filter(|c| c.like == ComparisonMode::Exact);
         self.exact_names
@@ -176,6 +194,52 @@ impl IdentifierScheme {
     #[must_use]
     pub fn is_auxiliary(&self, name: &str) -> bool {
         !self.unique_sets.is_empty() && !self.unique_sets.iter().flatten().any(|n| n == name)
+    }
+
+    /// Returns whether an identifier has values that could form another person's key with the values of
+    /// a second one. An email address is the data subject's in any combination.
+    fn has_several_values(&self, identifiers: &Identifiers, name: &str) -> bool {
+        let values = identifiers.values(name);
+        let others = values.iter().filter(|value| !is_email_address(value));
+        let forms = others.map(|v| self.canonical(name, v).unwrap_or_else(|| normalize(v)));
+        values.len() > 1 && forms.collect::<BTreeSet<_>>().len() > 1
+    }
+
+    /// Returns the identifiers with several values that a rule combines with an ID that the lookup has
+    /// yet to add. That ID belongs with only one of the values.
+    pub(crate) fn unpaired_names(&self, identifiers: &Identifiers) -> BTreeSet<&String> {
+        let is_added = |name: &String| self.account_ids.contains(name) && !identifiers.has(name);
+        let sets = self
+            .joint_sets
+            .iter()
+            .filter(|set| set.iter().any(is_added));
+        sets.flatten()
+            .filter(|name| self.has_several_values(identifiers, name))
+            .collect()
+    }
+
+    /// Fails if the values do not show which of them belong together. A rule searches for every
+    /// combination, so (shop 1, customer 7) and (shop 2, customer 9) would also select (1, 9) and (2, 7).
+    pub fn check_pairing(&self, identifiers: &Identifiers) -> Result<(), TargetError> {
+        let is_ambiguous = |set: &&Vec<String>| {
+            let several = set
+                .iter()
+                .filter(|name| self.has_several_values(identifiers, name));
+            several.count() > 1
+        };
+        let ambiguous = self.joint_sets.iter().find(is_ambiguous);
+        ambiguous.map_or(Ok(()), |set| Err(pairing_error(set)))
+    }
+
+    /// Like [`Self::check_pairing`], for a request to which a lookup will add an account's IDs.
+    pub fn check_pairing_before_lookup(
+        &self,
+        identifiers: &Identifiers,
+    ) -> Result<(), TargetError> {
+        match self.unpaired_names(identifiers).pop_first() {
+            Some(name) => Err(pairing_error(std::slice::from_ref(name))),
+            None => self.check_pairing(identifiers),
+        }
     }
 
     /// Returns whether a rule compares an identifier as a code or a phone number.

@@ -9,7 +9,7 @@ use domicile_ledger::encryption::{CryptoError, Keyring};
 use domicile_requests::model::{Identifiers, PrivacyRequestKind};
 
 /// Returns the identifiers of the step's data subject. Fails if the request is not of
-/// `expected_kind` or cannot be decrypted.
+/// `expected_kind`, cannot be decrypted, or has values that combine into another person's key.
 pub fn decrypt_identifiers(
     keys: &Keyring,
     step: &ClaimedStep,
@@ -32,7 +32,10 @@ pub fn decrypt_identifiers(
         &step.wrapped_key,
         &step.ciphertext,
     );
-    result.map_err(|error| decryption_failure(step, &error))
+    let identifiers = result.map_err(|error| decryption_failure(step, &error))?;
+    // The gateway checks this too, but the request may be older than a rule.
+    keys.scheme().check_pairing(&identifiers)?;
+    Ok(identifiers)
 }
 
 /// Logs a decryption error and converts it to a step failure. Without its key, a request can never

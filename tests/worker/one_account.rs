@@ -51,7 +51,7 @@ impl Shop {
     async fn start(targets: Value) -> Self {
         let fixture = WorkerFixture::new(1, &targets).await;
         let mut config = workflow_config(fixture.ledger_relay.port, &targets);
-        config["identifiers"] = json!(["customerId", "email", "phone"]);
+        config["identifiers"] = json!(["customerId", "email", "phone", "shop"]);
         let parsed: Workflow = from_value(config.clone()).unwrap();
         config["derivedLookup"] = json!(DerivedLookup::for_targets(&parsed.targets));
         std::fs::write(&fixture.config_path, config.to_string()).unwrap();
@@ -244,4 +244,43 @@ async fn cache_keys_are_tried_in_the_spellings_of_the_request_and_the_account() 
     shop.wait_until_done(id).await;
     let remaining: Vec<String> = redis.keys("mail:*").await.unwrap();
     assert_eq!(remaining, [""; 0]);
+}
+
+/// Starts a shop in which `name` is the tenant of the customer number in `phone`.
+async fn start_with_tenants() -> Shop {
+    let mut target = shop_target();
+    target["system"]["erase"] = json!([
+        {"table": "customers", "where": {"name": "shop", "phone": "customerId"}},
+        {"table": "customers", "where": {"name": "shop", "email": "email"}},
+        {"table": "orders", "follow": {"customer_id": "customers"}},
+        {"table": "mails", "where": {"address": "email"}},
+    ]);
+    let shop = Shop::start(json!([target])).await;
+    let sql = "UPDATE customers SET name = CASE WHEN id < '3' THEN 'a' ELSE 'b' END, phone = (7 + id::int % 2)::text";
+    shop.shop.batch_execute(sql).await.unwrap();
+    shop
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_request_whose_values_combine_into_other_keys_neither_erases_nor_exports() {
+    let shop = start_with_tenants().await;
+    let both = json!({"shop": ["a", "b"], "customerId": ["7", "8"]});
+    let failed = "SELECT count(*) FROM ledger.step WHERE last_failure = 'identifier' AND detail LIKE '%for each account%'";
+    shop.submit(PrivacyRequestKind::Deletion, both.clone())
+        .await;
+    shop.wait_for(failed, "1").await;
+    shop.submit(PrivacyRequestKind::Access, both).await;
+    shop.wait_for(failed, "2").await;
+    assert_eq!(shop.remaining().await, "1234 8");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn id_from_the_lookup_is_not_combined_with_a_second_tenant() {
+    let shop = start_with_tenants().await;
+    // Customer 3 has Ana's number in the other shop.
+    let ana = json!({"shop": ["a", "b"], "email": "ana@mail.example"});
+    shop.submit(PrivacyRequestKind::Deletion, ana).await;
+    let failed = "SELECT count(*) FROM ledger.step WHERE last_failure = 'identifier'";
+    shop.wait_for(failed, "1").await;
+    assert_eq!(shop.remaining().await, "1234 8");
 }

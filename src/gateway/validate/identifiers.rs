@@ -17,6 +17,7 @@ use crate::problem::{Fault, ProblemKind};
 use crate::strict_json::{FieldReader, json_type_name};
 use domicile_api::rights_targets::OptOutPurpose;
 use domicile_requests::combinations::check_combination_limit;
+use domicile_requests::identifier_scheme::IdentifierScheme;
 use domicile_requests::identifier_variants::trim;
 use domicile_requests::model::{Identifiers, PrivacyRequestKind};
 use domicile_requests::workflow_file::Workflow;
@@ -74,6 +75,7 @@ pub fn parse_identifiers(
     if mode != SubmissionMode::Incomplete {
         check_required_identifiers(workflow, kind, purposes, &identifiers, &pointer, faults);
     }
+    check_pairing(workflow, &identifiers, &pointer, faults);
     if !kind.is_manual() && faults.len() == fault_count {
         check_target_combinations(workflow, &identifiers, &pointer, faults);
     }
@@ -242,6 +244,34 @@ fn check_required_identifiers(
             );
             faults.push(Fault::new(ProblemKind::MissingIdentifier, pointer, detail));
         }
+    }
+}
+
+/// Records a fault if the values can combine into the composite key of another person.
+fn check_pairing(
+    workflow: &Workflow,
+    identifiers: &Identifiers,
+    pointer: &str,
+    faults: &mut Vec<Fault>,
+) {
+    // Most requests have no list, and need no scheme.
+    if identifiers
+        .iter()
+        .all(|(name, _)| identifiers.values(name).len() == 1)
+    {
+        return;
+    }
+    let scheme = IdentifierScheme::new(workflow);
+    let result = match workflow.resolve_target_for(identifiers) {
+        Some(_) => scheme.check_pairing_before_lookup(identifiers),
+        None => scheme.check_pairing(identifiers),
+    };
+    if let Err(error) = result {
+        faults.push(Fault::new(
+            ProblemKind::InvalidIdentifier,
+            pointer,
+            error.detail,
+        ));
     }
 }
 

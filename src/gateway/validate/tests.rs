@@ -243,7 +243,7 @@ fn rejects_more_combinations_than_a_worker_accepts() {
     let keys = json!({"type": "Redis", "keys": ["{a}:{b}", "{a}:{b}:{c}"]});
     workflow.targets[0].system = serde_json::from_value(keys).unwrap();
     let validate_with = |a: usize| {
-        let values = |n: usize| (0..n).collect::<Vec<_>>();
+        let values = |n: usize| Vec::from_iter((0..n).map(|i| format!("{i}@x.example")));
         let identifiers = json!({"a": values(a), "b": values(5), "c": values(5)});
         let body = json!({"kind": "deletion", "identifiers": identifiers});
         validate_submission(body, SubmissionMode::Single, &workflow, now(), Uuid::nil())

@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use super::derived::AccountKey;
 use super::{FoundAccounts, MAX_ACCOUNTS, ResolutionSummary, account_key, share_value};
+use crate::identifier_scheme::IdentifierScheme;
 use crate::identifier_variants::{fold, normalize};
 use crate::model::{Identifiers, PrivacyRequestKind};
 use crate::workflow_file::{Resolution, System, Target};
@@ -300,6 +301,11 @@ impl Lookup<'_> {
         }
     }
 
+    fn scheme(&self) -> IdentifierScheme {
+        let systems = self.targets.iter().map(|target| &target.system);
+        IdentifierScheme::from_rules(Some(self.resolution), systems)
+    }
+
     /// Returns whether one request can cover all of these accounts. A rule searches for every
     /// combination of its identifiers' values, so merging (shop 1, customer 7) with (shop 2,
     /// customer 9) would also select (shop 1, customer 9).
@@ -316,10 +322,13 @@ impl Lookup<'_> {
         });
         let key = self.resolution.yields.keys();
         let key = key.filter(|name| AccountKey::is_name(name) && !self.applies_to_all());
-        let mut rules = rules.chain([key.cloned().collect()]);
+        let rules = rules.chain([key.cloned().collect()]);
+        // The suppression list combines the values by the rules for every kind of request.
         accounts.len() < 2
             || accounts.len() < MAX_ACCOUNTS
-                && rules.all(|names| names.iter().filter(varies).count() < 2)
+                && rules
+                    .chain(self.scheme().joint_sets)
+                    .all(|names| names.iter().filter(varies).count() < 2)
     }
 
     fn apply_selection(&self, decision: &mut Decision) {
@@ -340,6 +349,16 @@ impl Lookup<'_> {
             {
                 identifiers.waive(name);
             }
+        }
+        let has_list = (identifiers.iter()).any(|(name, _)| identifiers.values(name).len() > 1);
+        let mut unpaired = Vec::new();
+        if has_list && !selected.is_empty() {
+            unpaired.extend(
+                self.scheme()
+                    .unpaired_names(identifiers)
+                    .into_iter()
+                    .cloned(),
+            );
         }
         for account in &selected {
             identifiers.merge(&self.key(account).only(is_declared));
@@ -375,6 +394,10 @@ impl Lookup<'_> {
             for candidate in decision.candidates.iter_mut().filter(|c| *c == account) {
                 candidate.merge(&addresses);
             }
+        }
+        // Hidden but not waived, so that the targets fail instead of selecting the ID in another tenant.
+        for name in &unpaired {
+            identifiers.mark_shared(name);
         }
         let searches_by_key = self.kind != PrivacyRequestKind::OptOut
             && identifiers

@@ -39,6 +39,22 @@ pub(super) async fn check_composite_identifiers(fixture: &GatewayFixture) {
     let partial = json!({"subjects": [{"shop": "A"}]});
     assert_eq!(site.0.post("/v1/lookups", &partial).await.status, 422);
 
+    for kind in ["deletion", "access", "correction", "opt-out"] {
+        let request =
+            json!({"kind": kind, "identifiers": {"shop": ["A", "B"], "customerId": [1, 2]}});
+        let single = site.0.submit(None, &request).await;
+        assert_eq!(single.status, 422, "{kind}");
+        let bulk = json!({"requests": [{"request": request}]});
+        let bulk = site.0.post("/v1/requests/bulk", &bulk).await;
+        for body in [single.body, bulk.body] {
+            assert!(
+                body.to_string()
+                    .contains("a separate request for each account"),
+                "{body}"
+            );
+        }
+    }
+
     for (shop, ids) in [("A", &[1, 2][..]), ("B", &[2])] {
         let body = json!({"kind": "opt-out", "purposes": ["sale"], "identifiers": {"shop": shop, "customerId": ids}});
         let id = site.0.submit(None, &body).await.id();
