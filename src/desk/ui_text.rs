@@ -340,8 +340,8 @@ pub fn task_instructions(task: TaskKind, view: &RequestView, targets: &[String])
 pub const SELECT_ACCOUNTS: &str = "An account that matches this request may belong to another person, because the address is shared or \
     may have a new owner. Show the data subject, verify the requester's identity, and select the requester's accounts.";
 
-pub const CONTRADICTORY_IDENTIFIERS: &str = "The identifiers in this request belong to different accounts, so one of them may be \
-    mistyped or outdated. Show the data subject, verify the requester's identity, and select the requester's accounts.";
+pub const CONTRADICTORY_IDENTIFIERS: &str = "The identifiers in this request belong to different accounts, or no account has its ID. \
+    One of them may be mistyped or outdated. Show the data subject, verify the requester's identity, and select the requester's accounts.";
 
 pub const NO_ACCOUNT: &str = "No account has this address. If the requester has an account under another one, withdraw the request and \
     submit it again with the account's ID. Otherwise, show the data subject and continue without an account.";

@@ -19,6 +19,7 @@ use crate::{ClaimedStep, Ledger, LedgerError};
 use domicile_requests::evidence::Evidence;
 use domicile_requests::model::Identifiers;
 use domicile_requests::resolution::decision::Lookup;
+use domicile_requests::resolution::details::AccountDetails;
 use domicile_requests::resolution::{AccountSearch, FoundAccounts, account_key};
 use domicile_requests::workflow_file::{Resolution, Target};
 
@@ -251,7 +252,7 @@ impl<'a> PendingResolution<'a> {
             Vec::new()
         };
         let mut replaced_hashes = Vec::new();
-        if decision.summary.contradictory && !decision.summary.awaits_selection {
+        if decision.doubts_id && !decision.summary.awaits_selection {
             // A lookup must not report the owner of a mistyped ID as erased, and a hold on that person
             // must not delay the request.
             let own = all_hashes(keyring, &decision.identifiers);
@@ -279,7 +280,9 @@ impl<'a> PendingResolution<'a> {
             for account in &mut candidates {
                 possible_subjects.merge(account);
                 let key = account_key(self.lookup.resolution, account);
-                if let Some(details) = self.lookup.found.details.get(&key) {
+                if decision.unknown_id.as_ref() == Some(&*account) {
+                    AccountDetails::of_unknown_id().attach_to(account);
+                } else if let Some(details) = self.lookup.found.details.get(&key) {
                     details.attach_to(account);
                 }
             }
@@ -290,7 +293,7 @@ impl<'a> PendingResolution<'a> {
             "lane": self.step.step.queue,
             "lease": self.step.lease.0,
         "evidence": decision.summary.to_evidence(),
-            "contradicted": decision.summary.contradictory,
+            "contradicted": decision.doubts_id,
             "resolver_changed": decision.has_unconfirmed_id,
             "identifiers": encode_bytea(keyring.encrypt_json(&self.key, IDENTIFIERS_PURPOSE, &decision.identifiers)?),
             "names": Vec::from_iter(identifiers().map(|(name, _)| name)),

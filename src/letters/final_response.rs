@@ -32,6 +32,10 @@ pub(crate) fn draft(
         // These responses already ask for other identifiers.
         outcome.limitations.remove(&Limitation::MissingIdentifier);
     }
+    if outcome.conclusion == Conclusion::NotAttributable {
+        // The only account with the address may be the requester's own.
+        outcome.limitations.remove(&Limitation::SharedIdentifier);
+    }
     let copies_until = outcome.residue.until().map(|until| local_date(view, until));
     let (template, result) = describe_result(view, &outcome, copies_until)?;
     let mut draft = draft_with_caveats(view, &outcome, result, now);

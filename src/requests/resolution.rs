@@ -38,7 +38,7 @@ pub struct ResolutionSummary {
     pub found: bool,
     /// The number of candidate accounts.
     pub accounts: usize,
-    /// The number of those that the request applies to.
+    /// The number of those that the request applies to, except for an ID that no account has.
     pub selected_accounts: usize,
     pub awaits_selection: bool,
     /// A deletion request with the same address that may have left data under the ID of an account

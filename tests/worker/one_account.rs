@@ -2,7 +2,9 @@
 
 use domicile::ledger::casework::Casework;
 use domicile::requests::model::PrivacyRequestKind;
+use domicile::requests::outcome::Conclusion;
 use domicile::requests::resolution::derived::DerivedLookup;
+use domicile::requests::view::RequestView;
 use domicile::requests::workflow_file::Workflow;
 use jiff::SignedDuration;
 use redis::AsyncCommands as _;
@@ -147,6 +149,8 @@ async fn identifiers_of_two_people_change_no_target_until_staff_select_one() {
         .submit_ambiguous(PrivacyRequestKind::Deletion, shared)
         .await;
     assert_eq!(shop.remaining().await, "234 6");
+    let contradictory = format!("SELECT ledger.pending_selection('{id}') ? 'contradictory'");
+    assert_eq!(select(&shop.ledger, &contradictory).await, "false");
     shop.select_account(id, 1).await;
     assert_eq!(shop.remaining().await, "24 6");
 }
@@ -282,5 +286,27 @@ async fn id_from_the_lookup_is_not_combined_with_a_second_tenant() {
     shop.submit(PrivacyRequestKind::Deletion, ana).await;
     let failed = "SELECT count(*) FROM ledger.step WHERE last_failure = 'identifier'";
     shop.wait_for(failed, "1").await;
+    assert_eq!(shop.remaining().await, "1234 8");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn id_without_an_account_is_marked_and_never_reported_as_no_data() {
+    let rules = shop_by(&[("id", "customerId"), ("email", "email")]);
+    let shop = Shop::start(json!([rules])).await;
+    let mistyped = json!({"email": "ana@mail.example", "customerId": "999"});
+    let id = shop
+        .submit_ambiguous(PrivacyRequestKind::Deletion, mistyped)
+        .await;
+    let files = shop.staff.read_case_files(&[id]).await.unwrap();
+    let details = json!(files[&id].candidate_details);
+    assert!(details[0]["warning"].is_string(), "{details}");
+    assert_eq!(details[1], json!({}));
+
+    shop.select_account(id, 1).await;
+    let close = format!("SELECT ledger.close_requests('{{{id}}}', 'nobody-found')");
+    shop.ledger.batch_execute(&close).await.unwrap();
+    let view = select(&shop.ledger, &format!("SELECT gateway.view('{id}')")).await;
+    let view: RequestView = serde_json::from_str(&view).unwrap();
+    assert_eq!(view.outcome().conclusion, Conclusion::NotAttributable);
     assert_eq!(shop.remaining().await, "1234 8");
 }

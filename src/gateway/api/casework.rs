@@ -63,7 +63,8 @@ pub struct CaseFile {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<Object>, required = false)]
     candidates: Vec<Identifiers>,
-    /// The values of `spec.resolve.displayColumns` by column, for each of `candidates` in the same order. Absent if there are none.
+    /// The values of `spec.resolve.displayColumns` by column, for each of `candidates` in the same order, or a `warning` if no
+    /// account has the candidate's ID. Absent if there are none.
     #[serde(rename = "candidateDetails", skip_serializing_if = "has_no_details")]
     #[schema(value_type = Vec<Object>, required = false)]
     candidate_details: Vec<AccountDetails>,

@@ -55,6 +55,10 @@ pub struct Decision {
     pub is_shared: bool,
     /// Whether a candidate from another server has no account here, so that its ID may yet be issued again.
     pub has_unconfirmed_id: bool,
+    /// Whether the submitted ID may be wrong, so that a selection replaces it.
+    pub doubts_id: bool,
+    /// The candidate that stands for a submitted ID that the table of accounts lacks.
+    pub unknown_id: Option<Identifiers>,
     /// The targets that use none of `identifiers`.
     pub unresolved_targets: Vec<String>,
     pub summary: ResolutionSummary,
@@ -81,8 +85,15 @@ impl Lookup<'_> {
             && !self.names_account();
         let awaits_selection = selection.is_none()
             && (!candidates.is_empty() || earlier_deletion.is_some() || needs_review);
+        let bare_id = self.find_bare_id(&candidates).filter(|_| contradictory);
+        let is_account = |position: &&i32| bare_id.is_none_or(|(bare, _)| bare != **position);
         let mut decision = Decision {
             identifiers: self.submitted.clone(),
+            doubts_id: contradictory,
+            // A webhook is not asked about the ID.
+            unknown_id: bare_id
+                .filter(|_| self.resolution.table.is_some())
+                .map(|(_, id)| id.clone()),
             has_unconfirmed_id: self.resolver_changed
                 && candidates.iter().any(|c| {
                     !self.contains(&self.found.named, c) && !self.contains(&self.found.matches, c)
@@ -90,10 +101,10 @@ impl Lookup<'_> {
             summary: ResolutionSummary {
                 found: !candidates.is_empty(),
                 accounts: candidates.len(),
-                selected_accounts: selection.as_ref().map_or(0, Vec::len),
+                selected_accounts: selection.iter().flatten().filter(is_account).count(),
                 awaits_selection,
                 earlier_deletion,
-                contradictory,
+                contradictory: contradictory && !self.is_only_shared(&candidates),
                 select_only_one: awaits_selection && !can_combine,
                 ..ResolutionSummary::default()
             },
@@ -166,6 +177,31 @@ impl Lookup<'_> {
             return (agreeing, false, self.selection.clone());
         }
         (all, !is_harmless, None)
+    }
+
+    /// Returns the candidate that is only the submitted ID, without an account, and its 1-based position.
+    fn find_bare_id<'c>(&self, candidates: &'c [Identifiers]) -> Option<(i32, &'c Identifiers)> {
+        let id = self.key(&self.submitted);
+        let FoundAccounts { matches, named, .. } = self.found;
+        let has_account = self.contains(matches, &id) || self.contains(named, &id);
+        (1..)
+            .zip(candidates)
+            .find(|(_, candidate)| **candidate == id && !has_account)
+    }
+
+    /// Returns whether one candidate has the submitted ID and address, and all others have its address.
+    fn is_only_shared(&self, candidates: &[Identifiers]) -> bool {
+        let share_address = |a: &Identifiers, b: &Identifiers| {
+            let mut names = self.resolution.columns.values();
+            names.all(|name| share_value(a, b, name))
+        };
+        !self.resolver_changed
+            && self.names_account()
+            && candidates.iter().any(|own| {
+                self.agrees_with_submission(own)
+                    && share_address(own, &self.submitted)
+                    && candidates.iter().all(|other| share_address(own, other))
+            })
     }
 
     /// Returns whether the rules would select every account that has the submitted address.
@@ -339,7 +375,7 @@ impl Lookup<'_> {
                 .filter(|(n, _)| positions.contains(n))
                 .map(|(_, a)| a.clone()),
         );
-        let contradictory = decision.summary.contradictory;
+        let contradictory = decision.doubts_id;
         let identifiers = &mut decision.identifiers;
         let is_declared = |name: &str| !AccountKey::is_name(name);
         for name in self.resolution.yields.keys().filter(|n| is_declared(n)) {

@@ -32,6 +32,14 @@ impl AccountDetails {
         Self(pairs.collect())
     }
 
+    /// Tells staff that a candidate is only a submitted ID.
+    #[must_use]
+    pub fn of_unknown_id() -> Self {
+        let text =
+            "No account has this ID. Select it only if the requester has data left under it.";
+        Self([("warning".to_owned(), text.to_owned())].into())
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (&String, &String)> {
         self.0.iter()
     }
