@@ -173,6 +173,7 @@ impl Casework {
             "basis": hold.basis,
             "excluded_targets": excluded_targets,
             "review_by": review_by,
+            "key_parts": coverage::hash_key_parts(keyring, &spellings),
             "names": coverage::list_names(&spellings),
             "waived_names": coverage::list_waived_names(hold, &workflow.targets, &excluded_targets),
             "hashes": Vec::from_iter(hashes.iter().map(encode_bytea)),

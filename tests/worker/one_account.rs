@@ -1,6 +1,7 @@
 //! Tests that a request acts on one account in a workflow without `spec.resolve`.
 
 use domicile::ledger::casework::Casework;
+use domicile::ledger::legal_holds::HoldPlacement;
 use domicile::requests::model::PrivacyRequestKind;
 use domicile::requests::outcome::Conclusion;
 use domicile::requests::resolution::derived::DerivedLookup;
@@ -309,4 +310,44 @@ async fn id_without_an_account_is_marked_and_never_reported_as_no_data() {
     let view: RequestView = serde_json::from_str(&view).unwrap();
     assert_eq!(view.outcome().conclusion, Conclusion::NotAttributable);
     assert_eq!(shop.remaining().await, "1234 8");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn part_of_a_composite_key_does_not_make_a_request_another_persons() {
+    let mut target = shop_target();
+    target["system"]["erase"] = json!([
+        {"table": "customers", "where": {"name": "shop", "id": "customerId"}},
+        {"table": "orders", "follow": {"customer_id": "customers"}},
+        {"table": "mails", "where": {"body": "customerId", "address": "shop"}},
+    ]);
+    let shop = Shop::start(json!([target])).await;
+    shop.shop
+        .batch_execute("UPDATE customers SET name = 'a'")
+        .await
+        .unwrap();
+    shop.staff.keyring.configure(&shop.workflow);
+    let customer = |id: &str| json!({"shop": "a", "customerId": id});
+    let access = shop.submit(PrivacyRequestKind::Access, customer("1")).await;
+    shop.wait_until_done(access).await;
+    let mut deletions = Vec::new();
+    for (id, stays_in_export) in [("1", "true"), ("2", "false")] {
+        let deletion = shop
+            .submit(PrivacyRequestKind::Deletion, customer(id))
+            .await;
+        let closed = format!(
+            "SELECT steps @? '$[*].evidence.staysInExport' FROM ledger.closed WHERE id = '{deletion}'"
+        );
+        shop.wait_for(&closed, stays_in_export).await;
+        deletions.push(deletion);
+    }
+
+    let hold = HoldPlacement {
+        identifiers: from_value(customer("2")).unwrap(),
+        basis: "regulatory",
+        reference: "R-5".to_owned(),
+        ..HoldPlacement::default()
+    };
+    shop.staff.place_hold(&hold, &shop.workflow).await.unwrap();
+    let listed = "SELECT string_agg(e ->> 'request', ' ') FROM ledger.legal_hold h, jsonb_array_elements(ledger.covered_erasures(h)) e";
+    assert_eq!(select(&shop.ledger, listed).await, deletions[1].to_string());
 }

@@ -7,7 +7,7 @@
 CREATE OR REPLACE FUNCTION ledger.has_excepted_erasure(h ledger.legal_hold) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
     SELECT EXISTS (
-        SELECT FROM unnest(ledger.matching_requests(h.hashes)) matching (id) CROSS JOIN gateway.view(matching.id) request_view
+        SELECT FROM unnest(ledger.held_subject_requests(h)) matching (id) CROSS JOIN gateway.view(matching.id) request_view
         WHERE CASE WHEN request_view IS NULL THEN (SELECT true FROM ledger.partial_erasure e WHERE e.request = matching.id LIMIT 1)
                    ELSE EXISTS (SELECT FROM jsonb_array_elements(request_view -> 'steps') step
                                 WHERE step -> 'evidence' ? 'exception' AND step ->> 'target' <> ALL (h.excluded_targets)) END)
@@ -28,7 +28,7 @@ BEGIN
     IF locked_hold.awaits_decision IS NOT TRUE THEN
         RETURN CASE WHEN NOT FOUND THEN 'unknown' WHEN locked_hold.awaits_decision IS NULL THEN 'nothing-retained' ELSE 'already' END;
     END IF;
-    request_ids := ledger.matching_requests(locked_hold.hashes);
+    request_ids := ledger.held_subject_requests(locked_hold);
     IF decision <> 'keep' AND NOT EXISTS (
         SELECT FROM (SELECT r.kind, r.state, r.submitted_at FROM ledger.request r WHERE r.id = ANY (request_ids)
                      UNION ALL

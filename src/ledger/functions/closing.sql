@@ -124,8 +124,11 @@ BEGIN
             SELECT own.request FROM ledger.subject_index own
             WHERE own.request = ANY (ARRAY(SELECT r.id FROM ledger.request r WHERE r.id = ANY (request_ids) AND r.kind = 'deletion')) AND EXISTS (
                 SELECT FROM ledger.subject_index other
-                CROSS JOIN LATERAL (SELECT r.kind, r.state FROM ledger.request r WHERE r.id = other.request OFFSET 0) r
+                CROSS JOIN LATERAL (SELECT r.kind, r.state, r.subject_keys FROM ledger.request r WHERE r.id = other.request OFFSET 0) r
                 WHERE other.search_hash = own.search_hash AND other.request <> own.request AND r.kind = 'access' AND r.state <> 'awaiting-approval'
+                    -- One part of a composite key does not make the data subject the same.
+                    AND (SELECT d.subject_keys && r.subject_keys OR own.search_hash = ANY (d.subject_keys || r.subject_keys)
+                         FROM ledger.request d WHERE d.id = own.request) IS NOT FALSE
                 OFFSET 0)))
             AND s.queue > 0 AND s.outcome <> 'retired';
     END IF;

@@ -29,6 +29,7 @@ COMMENT ON COLUMN ledger.legal_hold.released_at IS 'Null while the hold is activ
 COMMENT ON COLUMN ledger.legal_hold.hashes IS 'The search hashes of spellings. The hold matches each request that has one of them.';
 COMMENT ON COLUMN ledger.legal_hold.key_fingerprint IS 'Identifies the latest hash key used for hashes. Requests under a newer key cannot match.';
 COMMENT ON COLUMN ledger.legal_hold.content IS 'A keyed hash that identifies a repeated call to place the hold.';
+COMMENT ON COLUMN ledger.legal_hold.key_parts IS 'For each set of identifiers that selects a data subject, the hashes of each part. Null if no such set is composite.';
 COMMENT ON COLUMN ledger.legal_hold.names IS 'The names of the identifiers in spellings. Null in holds of earlier releases.';
 COMMENT ON COLUMN ledger.legal_hold.waived_names IS 'The identifiers that its targets used when the hold was placed as incomplete. The hold may lack only these.';
 COMMENT ON COLUMN ledger.legal_hold.spellings IS 'The encrypted identifiers with their variants. Null after a release or a key loss.';

@@ -124,6 +124,24 @@ BEGIN
 END
 $$;
 
+-- Returns those of the requests that a hold matches which can be its data subjects'. The others have only a part of a
+-- composite key, such as the tenant, and further values. This is for reports: the hold delays them all.
+CREATE OR REPLACE FUNCTION ledger.held_subject_requests(h ledger.legal_hold) RETURNS uuid[]
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    part_hashes bytea[] := ARRAY(SELECT hash::bytea FROM jsonb_array_elements_text(jsonb_path_query_array(h.key_parts, '$[*][*][*]')) hash);
+    other_hashes bytea[] := ARRAY(SELECT unnest(h.hashes) EXCEPT SELECT unnest(part_hashes));
+BEGIN
+    RETURN ARRAY(
+        SELECT matched.id FROM unnest(ledger.matching_requests(h.hashes)) matched (id)
+        CROSS JOIN LATERAL (SELECT array_agg(i.search_hash) FROM ledger.subject_index i WHERE i.request = matched.id) own (hashes)
+        WHERE own.hashes && other_hashes OR own.hashes <@ h.hashes OR EXISTS (
+            SELECT FROM jsonb_array_elements(h.key_parts) parts
+            WHERE NOT EXISTS (SELECT FROM jsonb_array_elements(parts) part
+                              WHERE NOT own.hashes && ARRAY(SELECT hash::bytea FROM jsonb_array_elements_text(part) hash))));
+END
+$$;
+
 -- Returns a superset of the requests for which ledger.is_on_hold is true. Starts from the holds rather than from the
 -- parked steps, because the steps of all unapproved requests are parked too.
 CREATE OR REPLACE FUNCTION ledger.hold_candidates() RETURNS SETOF uuid
@@ -191,14 +209,16 @@ $$;
 --   started   a worker is erasing data or may have done so, or the task was offered to staff
 --   finished  the erasure is complete
 --   retained  the request was denied or has an exception, or the target was skipped
+-- Of the requests of other data subjects, it lists only the pending steps, which the hold delays.
 CREATE OR REPLACE FUNCTION ledger.covered_erasures(h ledger.legal_hold) RETURNS jsonb
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+DECLARE own_ids uuid[] := ledger.held_subject_requests(h);
 BEGIN
     RETURN (
         SELECT coalesce(jsonb_agg(to_jsonb(covered) ORDER BY covered.request DESC, covered.target), '[]')
         FROM (SELECT id FROM unnest(ledger.matching_requests(h.hashes)) candidate (id)
               WHERE 'deletion' IN ((SELECT r.kind FROM ledger.request r WHERE r.id = candidate.id), (SELECT c.kind FROM ledger.closed c WHERE c.id = candidate.id))
-              ORDER BY id DESC LIMIT 100) matched CROSS JOIN LATERAL (
+              ORDER BY id = ANY (own_ids) DESC, id DESC LIMIT 100) matched CROSS JOIN LATERAL (
             SELECT s.request, q.target, CASE
                 WHEN s.outcome IN ('excepted', 'retired') THEN CASE WHEN s.evidence ? 'erased' THEN 'started' ELSE 'retained' END
                 WHEN s.state = 'done' THEN 'finished'
@@ -216,7 +236,7 @@ BEGIN
             FROM ledger.closed c CROSS JOIN jsonb_array_elements(c.steps) s
             WHERE c.id = matched.id AND NOT s ? 'operation' AND (c.state <> 'withdrawn' OR c.decision IS NOT NULL OR s ->> 'last_failure' = 'failover')
             OFFSET 0) covered
-        WHERE covered.target <> ALL (h.excluded_targets));
+        WHERE covered.target <> ALL (h.excluded_targets) AND (covered.request = ANY (own_ids) OR covered.status = 'pending'));
 END
 $$;
 
@@ -400,11 +420,12 @@ BEGIN
     PERFORM ledger.require_quorum_commit();
     PERFORM pg_advisory_xact_lock(hashtext('ledger.legal_hold')) WHERE results @? '$[*].hashes[*]';
     FOR result IN
-        SELECT * FROM jsonb_to_recordset(results) AS given (id uuid, old_spellings bytea, spellings bytea, hashes bytea[], key_fingerprint bytea, names text[])
+        SELECT * FROM jsonb_to_recordset(results) AS given (id uuid, old_spellings bytea, spellings bytea, hashes bytea[], key_fingerprint bytea, names text[],
+                                                            key_parts jsonb)
         ORDER BY id
     LOOP
         UPDATE ledger.legal_hold h SET resolved_at = now(), spellings = coalesce(result.spellings, h.spellings), hashes = h.hashes || result.hashes,
-                                       names = coalesce(result.names, h.names)
+                                       names = coalesce(result.names, h.names), key_parts = result.key_parts
         WHERE h.id = result.id AND h.spellings = result.old_spellings AND h.key_fingerprint = result.key_fingerprint;
         IF FOUND AND result.spellings IS NOT NULL THEN
             PERFORM ledger.park_matching_requests(h) FROM ledger.legal_hold h WHERE h.id = result.id;

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 
 use super::HoldPlacement;
 use crate::casework::CaseworkError;
+use crate::encryption::Keyring;
+use crate::json::encode_bytea;
 use domicile_requests::identifier_variants::{fold, normalize, phone_variants};
 use domicile_requests::model::Identifiers;
 use domicile_requests::workflow_file::Target;
@@ -68,6 +70,22 @@ pub(super) fn list_waived_names(
 
 pub(super) fn list_names(identifiers: &Identifiers) -> BTreeSet<&str> {
     identifiers.iter().map(|(name, _)| name).collect()
+}
+
+/// Returns `legal_hold.key_parts`, for the keys of which the hold has every part.
+pub(super) fn hash_key_parts(
+    keyring: &Keyring,
+    spellings: &Identifiers,
+) -> Option<Vec<Vec<Vec<String>>>> {
+    let scheme = keyring.scheme();
+    let is_complete = |set: &&Vec<String>| set.iter().all(|name| spellings.has(name));
+    let hash_part = |name: &String| {
+        let (hashes, _) = keyring.hash_spellings(&spellings.only(|n| n == name));
+        Vec::from_iter(hashes.iter().map(encode_bytea))
+    };
+    let sets = scheme.unique_sets.iter().filter(is_complete);
+    let keys = Vec::from_iter(sets.map(|set| Vec::from_iter(set.iter().map(hash_part))));
+    keys.iter().any(|parts| parts.len() > 1).then_some(keys)
 }
 
 /// Returns the values whose hashes a request for the same data subject can have.

@@ -7,7 +7,7 @@ use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
-use super::coverage::{list_names, list_spellings};
+use super::coverage::{hash_key_parts, list_names, list_spellings};
 use crate::casework::{Casework, CaseworkError};
 use crate::encryption::{IDENTIFIERS_PURPOSE, Keyring, WrappedKey};
 use crate::json::encode_bytea;
@@ -162,6 +162,7 @@ impl Ledger {
                 "spellings": (!added.is_empty()).then(|| encode_bytea(ciphertext)),
                 "hashes": Vec::from_iter(hashes.iter().map(encode_bytea)),
                 "key_fingerprint": encode_bytea(fingerprint),
+                "key_parts": hash_key_parts(keyring, &spellings),
                 "names": list_names(&spellings),
             }));
         }

@@ -24,3 +24,6 @@ ALTER TABLE ledger.residue_date
     DROP CONSTRAINT residue_date_pkey,
     ADD PRIMARY KEY (target, place, erased_in),
     ADD FOREIGN KEY (target, place) REFERENCES ledger.residue_check;
+
+-- Tells the requests of a held data subject from those that share a part of a composite key.
+ALTER TABLE ledger.legal_hold ADD key_parts jsonb;
