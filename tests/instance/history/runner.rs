@@ -76,6 +76,8 @@ struct Runner {
     has_reused_address: bool,
     /// Whether the ledger has moved to a new timeline, after which it cannot know of every claim.
     may_have_lost_claims: bool,
+    /// The data subjects whose account was gone when rules were last added.
+    erased_before_rules: Vec<Subject>,
     hold_ids: BTreeMap<Subject, String>,
     recovery_point: Option<RecoveryPoint>,
     last_restore: Option<(BackupFixture, RecoveryPoint)>,
@@ -207,6 +209,7 @@ impl Runner {
             account_ids: BTreeMap::new(),
             has_reused_address: false,
             may_have_lost_claims: false,
+            erased_before_rules: Vec::new(),
             hold_ids: BTreeMap::new(),
             recovery_point: None,
             last_restore: None,
@@ -406,6 +409,9 @@ impl Runner {
                 }
             }
             Event::CoverTables if self.has_uncovered_tables() => {
+                let subjects = self.account_ids.keys().copied();
+                self.erased_before_rules =
+                    subjects.filter(|s| self.account(*s).is_none()).collect();
                 self.manifest.covered_tables = self.data.added_tables.keys().cloned().collect();
                 self.apply_workflow().await;
             }

@@ -9,7 +9,7 @@ use crate::history::oracle::{Request, Violation};
 
 impl Runner {
     pub(super) fn needs_remedy(&self, request: &Request) -> bool {
-        self.selects_several_accounts(request) || self.find_late_rule(request).is_some()
+        self.selects_several_accounts(request) || !self.find_late_rules(request).is_empty()
     }
 
     /// Returns whether the request's address has become another person's since its lookup.
@@ -22,12 +22,18 @@ impl Runner {
             })
     }
 
-    /// Returns the omission for a rule that may have followed an erasure whose claim was lost.
-    fn find_late_rule(&self, request: &Request) -> Option<String> {
-        let detail = request.view["heldUp"]["detail"].as_str()?;
-        let tables = self.manifest.covered_tables.iter();
-        let mut omissions = tables.map(|table| format!("unlinked rows of {table}"));
-        omissions.find(|name| self.may_have_lost_claims && detail.contains(name))
+    /// Returns the omissions for rules that followed the request's erasure, or one whose claim may be lost.
+    fn find_late_rules(&self, request: &Request) -> Vec<String> {
+        let may_have_erased =
+            self.may_have_lost_claims || self.erased_before_rules.contains(&request.subject);
+        if !may_have_erased || !self.manifest.accepted.is_empty() || request.finished_at.is_some() {
+            return Vec::new();
+        }
+        let steps = request.view["steps"].as_array().into_iter().flatten();
+        let omissions = steps.flat_map(|step| step["omissions"].as_array().into_iter().flatten());
+        let names = omissions.filter_map(|omission| omission["about"].as_str());
+        let late = names.filter(|name| name.starts_with("unlinked rows of "));
+        late.map(str::to_owned).collect()
     }
 
     /// Returns whether any request needed a remedy.
@@ -49,7 +55,7 @@ impl Runner {
         }
 
         let requests = self.oracle.requests.iter();
-        let mut omissions = Vec::from_iter(requests.filter_map(|r| self.find_late_rule(r)));
+        let mut omissions = Vec::from_iter(requests.flat_map(|r| self.find_late_rules(r)));
         if omissions.is_empty() {
             return Ok(!ambiguous.is_empty());
         }
@@ -58,10 +64,7 @@ impl Runner {
         // No row is erased by hand, so the oracle still finds a rule that really came too late.
         self.manifest.accepted = omissions;
         self.apply_workflow().await;
-        // Without that excuse, the check waits until the requests have closed.
-        self.may_have_lost_claims = false;
         Box::pin(self.check()).await?;
-        self.may_have_lost_claims = true;
         self.manifest.accepted.clear();
         self.apply_workflow().await;
         Ok(true)
