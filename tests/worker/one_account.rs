@@ -281,13 +281,28 @@ async fn open_request_whose_values_combine_into_other_keys_neither_erases_nor_ex
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn id_from_the_lookup_is_not_combined_with_a_second_tenant() {
-    let shop = start_with_tenants().await;
-    // Customer 3 has Ana's number in the other shop.
+    let mut target = shop_target();
+    target["system"]["erase"] = json!([
+        {"table": "customers", "where": {"name": "shop", "id": "customerId"}},
+        {"table": "customers", "where": {"email": "email"}},
+        {"table": "orders", "follow": {"customer_id": "customers"}},
+        {"table": "mails", "where": {"address": "shop", "body": "customerId"}},
+    ]);
+    let shop = Shop::start(json!([target])).await;
+    // Customer 1 of shop b is another person.
+    let sql = "UPDATE customers SET name = 'a'; INSERT INTO mails (address, body) VALUES ('a', '1'), ('b', '1')";
+    shop.shop.batch_execute(sql).await.unwrap();
     let ana = json!({"shop": ["a", "b"], "email": "ana@mail.example"});
     shop.submit(PrivacyRequestKind::Deletion, ana).await;
-    let failed = "SELECT count(*) FROM ledger.step WHERE last_failure = 'identifier'";
-    shop.wait_for(failed, "1").await;
-    assert_eq!(shop.remaining().await, "1234 8");
+    let attempted = "SELECT EXISTS (SELECT FROM ledger.step WHERE failures > 0 UNION ALL SELECT FROM ledger.closed)::text";
+    shop.wait_for(attempted, "true").await;
+    let failure = "SELECT coalesce(max(last_failure), 'none') FROM ledger.step";
+    let mails = "SELECT string_agg(address, '' ORDER BY address) FROM mails WHERE body = '1'";
+    let result = [
+        select(&shop.ledger, failure).await,
+        select(&shop.shop, mails).await,
+    ];
+    assert_eq!(result, ["identifier", "ab"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
