@@ -259,6 +259,8 @@ CREATE TABLE ledger.legal_hold (
     waived_names text[],
     -- The names of the identifiers in spellings. Null in holds of earlier releases.
     names text[],
+    -- For each set of identifiers that selects a data subject, the hashes of each part. Null if no such set is composite.
+    key_parts jsonb,
     PRIMARY KEY (id),
     CHECK (basis = ANY (ARRAY['litigation'::text, 'law-enforcement'::text, 'regulatory'::text, 'other'::text])),
     CHECK (hashes <> '{}'::bytea[])
@@ -452,7 +454,7 @@ CREATE TABLE ledger.request (
     resolver_changed boolean NOT NULL DEFAULT false,
     -- For each set of identifiers that selects a data subject, their search hashes, concatenated. Can be null.
     subject_keys bytea[],
-    -- When the request was last approved, or repeated by a verified submission. Null if never.
+    -- When the request was last approved or repeated by a verified submission, or its awaited access was superseded. Null if never.
     confirmed_at timestamp with time zone,
     -- The caller or user who submitted, or portal. Null if an earlier release stored the request.
     submitter text,
