@@ -514,7 +514,8 @@ async fn leaves_mismatched_volume_untouched() {
 #[test]
 fn initdb_runs_under_arbitrary_uid() {
     let dir = crate::servers::temp_dir();
-    std::fs::copy(domicile_binary(), dir.path().join("domicile")).unwrap();
+    let binary = std::fs::File::open(domicile_binary()).unwrap();
+    crate::servers::write_program(&dir.path().join("domicile"), binary);
     // Mount the files that the init container writes, as the pod does.
     let script = "set -e; ./domicile install bin; \
         mount --bind bin/passwd /etc/passwd; mount --bind bin/group /etc/group; \

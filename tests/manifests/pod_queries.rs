@@ -3,8 +3,6 @@
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use std::os::unix::fs::PermissionsExt as _;
-
 use axum::routing::get;
 use axum::{Json, Router};
 use serde_json::json;
@@ -44,8 +42,7 @@ async fn run_requests(script: &str) -> (String, String) {
     let path = |name: &str| dir.path().join(name);
     std::fs::write(path("config"), config.to_string()).unwrap();
     let script = format!("#!/bin/sh\necho \"$@\" >arguments\n{script}\n");
-    std::fs::write(path("kubectl"), script).unwrap();
-    std::fs::set_permissions(path("kubectl"), std::fs::Permissions::from_mode(0o755)).unwrap();
+    domicile_test_support::servers::write_program(&path("kubectl"), script.as_bytes());
     let output = Command::new(env!("CARGO_BIN_EXE_domicile"))
         .args("requests w -n n --kubeconfig config --context c".split(' '))
         .current_dir(dir.path())

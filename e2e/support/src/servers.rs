@@ -141,3 +141,15 @@ impl TestCa {
         std::fs::set_permissions(dir.join("tls.key"), owner_only).unwrap();
     }
 }
+
+/// Creates an executable file. Another process writes it, because each child that a concurrent test starts
+/// briefly inherits this process's open files, and Linux does not run a file that is open for writing.
+pub fn write_program(path: &Path, mut content: impl std::io::Read) {
+    let mut shell = std::process::Command::new("sh");
+    shell
+        .args(["-c", r#"cat >"$0" && chmod 755 "$0""#])
+        .arg(path);
+    let mut child = shell.stdin(std::process::Stdio::piped()).spawn().unwrap();
+    std::io::copy(&mut content, child.stdin.as_mut().unwrap()).unwrap();
+    assert!(child.wait().unwrap().success());
+}

@@ -106,10 +106,7 @@ async fn set_up_fake_cluster(dir: &Path, ca_pem: String, port: u16) {
     std::fs::write(dir.join("kubeconfig"), config.to_string()).unwrap();
     let kubectl =
         format!("#!/bin/sh\necho 'Forwarding from 127.0.0.1:{port} -> 8443'\nexec sleep 600\n");
-    let path = dir.join("kubectl");
-    std::fs::write(&path, kubectl).unwrap();
-    let executable = <std::fs::Permissions as std::os::unix::fs::PermissionsExt>::from_mode(0o755);
-    std::fs::set_permissions(path, executable).unwrap();
+    domicile_test_support::servers::write_program(&dir.join("kubectl"), kubectl.as_bytes());
 }
 
 /// A load balancer has no credentials, and does not send the desk's host name.
