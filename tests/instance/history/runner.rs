@@ -133,10 +133,6 @@ pub async fn run(history: &[Event], spare: &[Event]) -> Result<Summary, Failure>
             break;
         }
     }
-    if result.is_ok() {
-        // The last check may have excused a deletion by an access request that it then saw finish.
-        result = Box::pin(runner.check()).await;
-    }
     let unfinished = runner
         .oracle
         .requests

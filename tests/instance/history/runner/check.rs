@@ -109,22 +109,34 @@ impl Runner {
         Ok(())
     }
 
+    /// Waits until the request has closed, or has a reason to wait.
+    async fn settle(&mut self, index: usize, started: Instant) -> Result<(), Violation> {
+        let mut result = Ok(());
+        poll_until(async || {
+            result = self.refresh(index).await;
+            let request = &self.oracle.requests[index];
+            let is_settled =
+                !request.view["closedAt"].is_null() || self.has_reason_to_wait(request);
+            if result.is_ok() && !is_settled && started.elapsed() > STUCK_AFTER {
+                result = stuck(request);
+            }
+            is_settled || result.is_err()
+        })
+        .await;
+        result
+    }
+
     pub(super) async fn check(&mut self) -> Result<(), Violation> {
         let started = Instant::now();
         for index in 0..self.oracle.requests.len() {
-            let mut result = Ok(());
-            poll_until(async || {
-                result = self.refresh(index).await;
-                let request = &self.oracle.requests[index];
-                let is_settled =
-                    !request.view["closedAt"].is_null() || self.has_reason_to_wait(request);
-                if result.is_ok() && !is_settled && started.elapsed() > STUCK_AFTER {
-                    result = stuck(request);
-                }
-                is_settled || result.is_err()
-            })
-            .await;
-            result?;
+            self.settle(index, started).await?;
+        }
+        // A deletion may have been excused by a later access request, which has finished since.
+        for index in 0..self.oracle.requests.len() {
+            let request = &self.oracle.requests[index];
+            if request.finished_at.is_none() && !self.has_reason_to_wait(request) {
+                self.settle(index, started).await?;
+            }
         }
         let mut dump = self.store.dump("app").await;
         if self.data.has_billing {
