@@ -13,7 +13,12 @@ use crate::postgres::locale::LOCALE_SQL;
 use crate::postgres::session::redact_error;
 use domicile_api::privacy_data_store::{DatabaseLocale, ImportMode, PERMITTED_GROUPS};
 
-pub const OBJECTS_SQL: &str = include_str!("objects.sql");
+pub const OBJECTS_SQL: &str = concat!(
+    "WITH RECURSIVE schemas AS (SELECT tableoid, * FROM pg_namespace n WHERE ",
+    domicile_api::is_user_schema_sql!(),
+    "),\n",
+    include_str!("objects.sql")
+);
 const OLDEST_MAJOR: i32 = 13;
 
 /// The server-wide settings that change the results of queries, unless the store has the same default.

@@ -1,7 +1,6 @@
--- Common table expressions for the objects that an import copies. PostgreSQL evaluates only those that a query uses.
-WITH RECURSIVE schemas AS (
-    SELECT tableoid, * FROM pg_namespace WHERE nspname !~ '^(pg_|(information_schema|domicile|domicile_import)$)'
-), members AS (
+-- Common table expressions for the objects that an import copies. They follow `schemas` in OBJECTS_SQL, and PostgreSQL evaluates only
+-- those that a query uses.
+members AS (
     SELECT classid, objid FROM pg_depend WHERE deptype = 'e'
 ), relations AS (
     SELECT c.*, c.oid::regclass::text AS name FROM pg_class c
