@@ -133,7 +133,7 @@ pub struct DataSharing {
     /// The tables that other workflows erase in the database of a SQL target, by target name. Each is a
     /// schema and a [`table_digest`].
     pub neighbor_tables: BTreeMap<String, BTreeSet<String>>,
-    /// Until when a deleted duplicate, which never erased anything, accepted opt-outs.
+    /// Until when another workflow, which left no legal holds, accepted opt-outs for the same data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub duplicate_until: Option<Timestamp>,
 }

@@ -56,6 +56,8 @@ pub struct LedgerRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     relinquished_hold_at: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    handover: Option<Handover>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     deleted_at: Option<Timestamp>,
     /// When the deletion completed. The workflow accepts opt-outs until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -77,17 +79,28 @@ pub struct LedgerRecord {
     is_unused: bool,
 }
 
+/// The data that a workflow gave up while it had opt-outs or erasures, which its successor's lookups lack.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Handover {
+    claims: RecordedClaims,
+    /// When the workflow last gave up data.
+    at: Timestamp,
+    /// Whether it has only given up data that it had added to an overlap.
+    was_added: bool,
+}
+
 /// A workflow that used to erase the same data.
 #[derive(Default)]
 struct Predecessor {
     is_duplicate: bool,
-    /// When it stopped, if it was a duplicate. Only its opt-outs can then be missing.
+    /// When it stopped or gave up the data, if it had no holds. Only its opt-outs can then be missing.
     duplicate_until: Option<Timestamp>,
     /// The ID that a deleted workflow has if it returns with the same holds.
     id_after_return: Option<String>,
 }
 
-/// By the result of [`deletion_id`] or [`hold_id`].
+/// By the result of [`deletion_id`], [`hold_id`] or [`find_handover`].
 type Predecessors = BTreeMap<String, Predecessor>;
 
 fn join_ids(predecessors: &Predecessors, separator: &str) -> String {
@@ -98,6 +111,7 @@ fn describe(predecessors: &Predecessors) -> String {
     join_ids(predecessors, " and ")
         .replace('@', ", deleted at ")
         .replace('#', ", with a hold placed at ")
+        .replace('+', ", which gave up the data at ")
 }
 
 /// Returns when the workflow started to use its current ledger.
@@ -135,9 +149,28 @@ fn hold_id(observed: &ObservedState, key: &ObjectKey, placed_at: Option<Timestam
     format!("{}{time}", relative_name(observed, key))
 }
 
+fn find_handover(
+    observed: &ObservedState,
+    own: &RecordedClaims,
+    key: &ObjectKey,
+    other: &LedgerRecord,
+) -> Option<(String, Predecessor)> {
+    let is_local = observed.is_in_namespace(&key.0);
+    let handover = other.handover.as_ref().filter(|handover| {
+        (is_local || !handover.was_added) && handover.claims.overlaps(own, is_local)
+    })?;
+    let predecessor = Predecessor {
+        is_duplicate: true,
+        duplicate_until: Some(handover.at),
+        id_after_return: None,
+    };
+    let id = format!("{}+{}", relative_name(observed, key), handover.at);
+    Some((id, predecessor))
+}
+
 /// Returns the workflows that used to erase the same data, unless `record` accepts them: those that were
-/// deleted, those that have legal holds on the data or gave it up with holds, and those that `record` has
-/// seen in such a state. A duplicate that left nothing behind does not count.
+/// deleted, those that have legal holds on the data or gave it up with holds or opt-outs, and those that
+/// `record` has seen in such a state. A duplicate that left nothing behind does not count.
 fn predecessors(observed: &ObservedState, record: &LedgerRecord) -> Predecessors {
     // A paused or invalid workflow keeps erasing by its deployed rules.
     let claims = observed.claims().all().cloned().collect();
@@ -179,10 +212,13 @@ fn predecessors(observed: &ObservedState, record: &LedgerRecord) -> Predecessors
             };
             Some((id, predecessor))
         });
+    let others = observed.other_ledgers.iter();
+    let handovers = others.filter_map(|(key, other)| find_handover(observed, &own, key, other));
     let pending = record.pending_overlaps.iter();
     pending
         .map(|id| (id.clone(), Predecessor::default()))
         .chain(found)
+        .chain(handovers)
         .filter(|(id, _)| !record.accepted_overlaps.contains(id))
         .collect()
 }
@@ -198,6 +234,32 @@ fn is_duplicate(observed: &ObservedState) -> bool {
         && observed.shared_view().is_none()
 }
 
+fn desired_claims(observed: &ObservedState) -> RecordedClaims {
+    RecordedClaims::new(observed.claims().desired, &observed.workflow.spec.targets)
+}
+
+/// Returns the data that the workflow has been erasing, and that its spec no longer selects.
+fn find_given_up(observed: &ObservedState) -> RecordedClaims {
+    let established = observed.claims().established().to_vec();
+    let earlier = match recorded(observed) {
+        Some(record) => record.claims.clone(),
+        // The ledger may have received its first data since it was last read.
+        None if !established.is_empty() => {
+            RecordedClaims::new(established, &observed.workflow.spec.targets)
+        }
+        None => RecordedClaims::default(),
+    };
+    let mut given_up = RecordedClaims::default();
+    given_up.relinquish(&earlier, &desired_claims(observed));
+    given_up
+}
+
+/// Returns whether the record must account for every hold and opt-out that the ledger has acknowledged.
+#[must_use]
+pub fn gives_up_data(observed: &ObservedState) -> bool {
+    !find_given_up(observed).is_empty()
+}
+
 fn record_erased_data(observed: &ObservedState, record: &mut LedgerRecord) {
     let has_holds = record.last_hold_at.is_some();
     let adds_overlap = overlap::sharing(observed).overlap == Some(Overlap::Added);
@@ -205,10 +267,30 @@ fn record_erased_data(observed: &ObservedState, record: &mut LedgerRecord) {
     if !observed.rules_files.unusable.is_empty() || has_holds && adds_overlap {
         return;
     }
-    let own = RecordedClaims::new(observed.claims().desired, &observed.workflow.spec.targets);
+    let (own, given_up) = (desired_claims(observed), find_given_up(observed));
+    match &observed.ledger {
+        _ if given_up.is_empty() => {}
+        LedgerState::Known(summary) if summary.suppresses_nobody => {}
+        LedgerState::Known(summary) => {
+            let earlier = record.handover.take();
+            let was_added = record.adds_overlap && earlier.as_ref().is_none_or(|e| e.was_added);
+            let mut claims = earlier.map(|e| e.claims).unwrap_or_default();
+            claims.relinquish(&given_up, &own);
+            record.handover = Some(Handover {
+                claims: claims.truncate(),
+                at: summary.read_at,
+                was_added,
+            });
+        }
+        _ => return,
+    }
+    record.handover.take_if(|handover| {
+        handover.claims.relinquish(&RecordedClaims::default(), &own);
+        handover.claims.is_empty()
+    });
     let earlier = record.relinquished.clone();
     match has_holds {
-        true => record.relinquished.relinquish(&record.claims, &own),
+        true => record.relinquished.relinquish(&given_up, &own),
         false => record.relinquished = RecordedClaims::default(),
     }
     if record.relinquished != earlier {
@@ -333,13 +415,13 @@ pub fn problem(observed: &ObservedState) -> Option<Problem> {
     Some(Problem::new(reasons::LEDGER_REPLACED, message))
 }
 
-/// Describes the deleted duplicates, which are the only predecessors if there is no [`suspension`].
+/// Describes the predecessors without holds, which are the only ones if there is no [`suspension`].
 fn missing_opt_outs(observed: &ObservedState) -> Option<String> {
     let duplicates = predecessors(observed, &current(observed)?);
     (!duplicates.is_empty()).then(|| {
         format!(
-            "lookups are incomplete, because a duplicate of this workflow may have accepted opt-outs that the ledger lacks: {}. It had \
-             no legal holds, so erasures continue. Submit its opt-outs and open requests again, and then set the annotation {}={}",
+            "lookups are incomplete, because another workflow for the same data may have accepted opt-outs that the ledger lacks: {}. \
+             Erasures continue. Submit its opt-outs and open requests again, and then set the annotation {}={}",
             describe(&duplicates),
             labels::ACCEPT_LOST_LEDGER,
             join_ids(&duplicates, ",")

@@ -11,7 +11,6 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::api::{DynamicObject, ListParams};
-use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource, ResourceExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +24,7 @@ use super::clusters::ObservedClusters;
 use super::controller_state::WorkflowControllerState;
 use super::effective_rules::{self, FileContents, RulesFiles};
 use super::keys;
-use super::ledger_identity::LedgerRecord;
+use super::ledger_identity::{LedgerRecord, gives_up_data};
 use super::ledger_summary::LedgerState;
 use super::locality::Locality;
 use super::referenced_secrets::{SecretFacts, SecretKeys, UrlDatabase, referenced_secrets};
@@ -88,7 +87,7 @@ pub struct ObservedState {
     /// Whether the keys Secret exists without the workflow's labels, for example after a manual
     /// restore.
     pub keys_unlabeled: bool,
-    /// The ledgers of the namespace's other workflows, and of the deleted workflows of all namespaces.
+    /// The ledgers of the other workflows of all namespaces, including deleted ones.
     pub other_ledgers: BTreeMap<ObjectKey, LedgerRecord>,
     /// Certificates, by the name of their Secret.
     pub certificates: BTreeMap<String, CertificateInfo>,
@@ -260,7 +259,7 @@ pub async fn observe(
         pods,
         ownership: assess_ownership(&workflow, &children, &own_secrets),
         children,
-        other_ledgers: find_other_ledgers(ctx, references, owner),
+        other_ledgers: find_other_ledgers(ctx, owner),
         gateway_binding: gateway_binding
             .map(|b| observe_binding(&b, Frontend::Gateway, namespace, name)),
         desk_binding: desk_binding.map(|b| observe_binding(&b, Frontend::Desk, namespace, name)),
@@ -291,13 +290,12 @@ pub async fn observe(
         observed.keys_unlabeled =
             found.is_some_and(|s| !has_owner_labels(s.labels(), labels::WORKFLOW, name));
     }
-    if needs_fresh_ledger(&observed.workflow)
-        && (observed.frontend_pod_count() == 0 || matches!(observed.ledger, LedgerState::Known(_)))
-        && !observed.namespace_terminating
-    {
-        // Deletion and key replacement must account for every submitted request, so the ledger has
-        // to be read after the last gateway or desk pod has terminated. An outdated count must not
-        // stop those pods either.
+    // Deletion and key replacement must account for every submitted request, so the ledger has
+    // to be read after the last gateway or desk pod has terminated. An outdated count must not
+    // stop those pods either.
+    let counts_requests = needs_fresh_ledger(&observed.workflow)
+        && (observed.frontend_pod_count() == 0 || matches!(observed.ledger, LedgerState::Known(_)));
+    if (counts_requests || gives_up_data(&observed)) && !observed.namespace_terminating {
         let workflow = observed.workflow.clone();
         let store = observed.stores.get(&workflow.spec.ledger_ref.name);
         super::backlog::read_backlog(controller_state, &workflow, store.map(AsRef::as_ref), &[])
@@ -366,24 +364,11 @@ pub(super) fn register_deployed_claims(
 }
 
 /// Reads [`ObservedState::other_ledgers`] from the keys Secrets, which outlive their workflows.
-fn find_other_ledgers(
-    ctx: &Context,
-    references: &ReferenceCaches,
-    owner: Owner<'_>,
-) -> BTreeMap<ObjectKey, LedgerRecord> {
+fn find_other_ledgers(ctx: &Context, owner: Owner<'_>) -> BTreeMap<ObjectKey, LedgerRecord> {
     let cache = &ctx.caches.objects;
-    let is_deleted = |namespace: &str, name: &str| {
-        let workflow = references
-            .workflows
-            .get(&ObjectRef::new(name).within(namespace));
-        workflow.is_none_or(|workflow| workflow.metadata.deletion_timestamp.is_some())
-    };
     let owners = cache.owners("Secret", labels::WORKFLOW).into_iter();
     owners
-        .filter(|(namespace, name)| match namespace == owner.namespace {
-            true => name != owner.name,
-            false => is_deleted(namespace, name),
-        })
+        .filter(|(namespace, name)| namespace != owner.namespace || name != owner.name)
         .filter_map(|(namespace, name)| {
             let other = Owner {
                 namespace: &namespace,

@@ -103,7 +103,13 @@ impl RecordedClaims {
                 .0
                 .iter()
                 .filter(|other| other.has_same_system(claim) || other.target == claim.target);
-            let kept = Vec::from_iter(systems.flat_map(|other| &other.datasets));
+            let systems = Vec::from_iter(systems);
+            // A claim by name does not say which part of the data it means.
+            if claim.addresses.is_empty() {
+                let datasets = &mut claim.datasets;
+                datasets.retain(|dataset| !systems.iter().any(|other| other.selects(dataset)));
+            }
+            let kept = Vec::from_iter(systems.iter().flat_map(|other| &other.datasets));
             claim.datasets.retain(|dataset| {
                 !kept.iter().any(|other| {
                     let mut constants = other.only.iter();

@@ -10,6 +10,7 @@ use serde_json::{from_value, json};
 use super::fake_cluster::FakeCluster;
 use super::overlap::{pause, reconcile, workflow_for};
 use super::{cluster_with_requests, sample_cluster, workflow_config};
+use crate::workflow::ledger_identity::{gives_up_data, problem};
 use domicile_api::conditions::{READY, reasons};
 use domicile_api::labels;
 
@@ -161,6 +162,7 @@ fn workflow_suspends_erasures_once_another_gives_up_held_data_or_is_deleted() {
     };
     assert!(!is_suspended(&mut renamed, &mut old, ""));
 
+    old.ledger.suppresses_nobody = true;
     let placed_at = Some(jiff::Timestamp::UNIX_EPOCH);
     (old.ledger.last_hold_at, old.ledger.last_active_hold_at) = (placed_at, placed_at);
     let targets = old.observed.workflow.spec.targets.clone();
@@ -291,6 +293,92 @@ fn giving_up_a_tenant_with_holds_suspends_the_workflow_that_takes_it() {
     assert!(workflow_config(&new).suspends_erasures());
 }
 
+const SHOP_URL: &str = "postgresql://a@db.example/shop";
+
+fn give_up_customers(cluster: &mut FakeCluster) {
+    cluster.update_workflow(|w| {
+        w.spec.targets[0].postgresql.as_mut().unwrap().erase[0].table = "staff".into();
+    });
+}
+
+/// Returns a workflow of `namespace` that erases the customers, and sees the record of `old`.
+fn successor_of(old: &FakeCluster, namespace: &str) -> FakeCluster {
+    let mut new = used_workflow(namespace, "b", (SHOP_URL, "customer"));
+    let record = old.observed.keys.clone().unwrap().ledger.unwrap();
+    let key = (old.observed.workflow.namespace().unwrap(), "old".into());
+    new.observed.other_ledgers.insert(key, record);
+    new.settle();
+    new
+}
+
+#[test]
+fn data_is_given_up_only_with_a_successful_read_of_the_holds() {
+    for namespace in ["ns", "other"] {
+        let mut old = used_workflow("ns", "a", (SHOP_URL, "customer"));
+        assert!(!gives_up_data(&old.observed));
+        old.ledger_reachable = false;
+        old.tick();
+        give_up_customers(&mut old);
+        old.settle();
+        assert!(gives_up_data(&old.observed));
+
+        let placed_at = Some(jiff::Timestamp::UNIX_EPOCH);
+        (old.ledger.last_hold_at, old.ledger.last_active_hold_at) = (placed_at, placed_at);
+        old.ledger_reachable = true;
+        old.tick();
+        old.settle();
+        assert!(!gives_up_data(&old.observed));
+        assert!(workflow_config(&successor_of(&old, namespace)).suspends_erasures());
+    }
+}
+
+#[test]
+fn giving_up_data_with_opt_outs_makes_the_successors_lookups_incomplete() {
+    for (namespace, has_opt_outs) in [("ns", true), ("other", true), ("ns", false)] {
+        let mut old = used_workflow("ns", "a", (SHOP_URL, "customer"));
+        old.ledger.suppresses_nobody = !has_opt_outs;
+        old.tick();
+        give_up_customers(&mut old);
+        old.settle();
+        let mut new = successor_of(&old, namespace);
+        let config = workflow_config(&new);
+        assert!(!config.suspends_erasures());
+        assert_eq!(config.sharing.duplicate_until.is_some(), has_opt_outs);
+        let Some(reported) = problem(&new.observed) else {
+            assert!(!has_opt_outs);
+            continue;
+        };
+        let (_, value) = reported.message.rsplit_once('=').unwrap();
+        new.update_workflow(|w| {
+            w.annotations_mut()
+                .insert(labels::ACCEPT_LOST_LEDGER.into(), value.into());
+        });
+        new.settle();
+        assert_eq!(problem(&new.observed).map(|p| p.message), None);
+        assert_eq!(workflow_config(&new).sharing, config.sharing);
+    }
+}
+
+#[test]
+fn withdrawing_an_overlap_that_another_namespace_added_changes_nothing() {
+    let mut original = used_workflow("ns", "b", (SHOP_URL, "customer"));
+    let mut other = used_workflow("other", "b", (SHOP_URL, "orders"));
+    other.update_workflow(|w| {
+        w.spec
+            .targets
+            .clone_from(&original.observed.workflow.spec.targets);
+    });
+    other.ledger.suppresses_nobody = true;
+    other.tick();
+    reconcile([&mut original, &mut other]);
+    other.ledger.suppresses_nobody = false;
+    other.tick();
+    give_up_customers(&mut other);
+    reconcile([&mut original, &mut other]);
+    let original = successor_of(&other, "ns");
+    assert_eq!(problem(&original.observed).map(|p| p.message), None);
+}
+
 #[test]
 fn record_of_an_earlier_release_still_identifies_a_predecessor() {
     for (erases, is_same) in [
@@ -314,6 +402,16 @@ fn record_of_an_earlier_release_still_identifies_a_predecessor() {
         let own = cluster.observed.keys.unwrap().ledger;
         assert_eq!(from_value(json!(own)).ok(), own);
     }
+}
+
+#[test]
+fn upgrade_of_a_record_gives_up_no_data() {
+    let mut cluster = cluster_with_requests(1);
+    initialize_ledger_store(&mut cluster, "1");
+    let record =
+        json!({"store": "main", "systemIdentifier": "1", "erases": ["main/customer", "sessions"]});
+    cluster.observed.keys.as_mut().unwrap().ledger = from_value(record).unwrap();
+    assert!(!gives_up_data(&cluster.observed));
 }
 
 /// Returns a workflow, and a later one for the same data that has a closed request.
@@ -373,7 +471,7 @@ fn deleting_a_duplicate_that_may_have_opt_outs_affects_only_lookups() {
         let (_, reason, message) = original.condition(READY);
         assert_eq!(reason, reasons::LEDGER_REPLACED);
         assert!(
-            message.contains("a duplicate of this workflow may have accepted opt-outs"),
+            message.contains("another workflow for the same data may have accepted opt-outs"),
             "{message}"
         );
 
