@@ -165,6 +165,10 @@ pub struct Claims {
     pub desired: Vec<Claim>,
     /// According to `workflow.json`, which an invalid or paused workflow keeps running.
     pub deployed: Vec<Claim>,
+    /// According to the record of the ledger, which gives data up only once it knows the holds on it.
+    pub recorded: Vec<Claim>,
+    /// The data that the record has given up with holds or opt-outs.
+    pub former: Vec<Claim>,
     /// The overlap that `workflow.json` records.
     pub overlap: Option<Overlap>,
     /// Whether workers have stopped erasing because a foreign key leads to another workflow's tables.
@@ -200,12 +204,17 @@ impl Claims {
             desired: desired.collect(),
             deployed: deployed.unwrap_or_default(),
             overlap: running.and_then(|running| running.sharing.overlap),
-            has_cascade: false,
+            ..Self::default()
         }
     }
 
     pub fn all(&self) -> impl Iterator<Item = &Claim> {
         self.desired.iter().chain(&self.deployed)
+    }
+
+    /// Returns the claims to which another workflow must not add an overlap.
+    pub fn reserved(&self) -> impl Iterator<Item = &Claim> {
+        self.all().chain(&self.recorded)
     }
 
     /// Returns the claims for which the workflow may have acknowledged a hold or erased data.

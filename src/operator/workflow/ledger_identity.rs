@@ -10,8 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
-use super::claims::recorded::RecordedClaims;
+use super::claims::Claim;
+use super::claims::recorded::{MAX_DATASET_BYTES, RecordedClaims};
 use super::ledger_summary::LedgerState;
 use super::observe::ObservedState;
 use super::overlap;
@@ -55,8 +57,9 @@ pub struct LedgerRecord {
     /// The value of `last_hold_at` when `relinquished` last changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     relinquished_hold_at: Option<Timestamp>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    handover: Option<Handover>,
+    /// The oldest comes first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    handovers: Vec<Handover>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     deleted_at: Option<Timestamp>,
     /// When the deletion completed. The workflow accepts opt-outs until then.
@@ -79,15 +82,25 @@ pub struct LedgerRecord {
     is_unused: bool,
 }
 
-/// The data that a workflow gave up while it had opt-outs or erasures, which its successor's lookups lack.
+impl LedgerRecord {
+    #[must_use]
+    pub fn claims(&self) -> Vec<Claim> {
+        self.claims.as_slice().to_vec()
+    }
+
+    #[must_use]
+    pub fn former_claims(&self) -> Vec<Claim> {
+        let handovers = self.handovers.iter().flat_map(|h| h.claims.as_slice());
+        let former = self.relinquished.as_slice().iter().chain(handovers);
+        former.cloned().collect()
+    }
+}
+
+/// Data that a workflow gave up while it had opt-outs or erasures, which its successor's lookups lack.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
 struct Handover {
     claims: RecordedClaims,
-    /// When the workflow last gave up data.
     at: Timestamp,
-    /// Whether it has only given up data that it had added to an overlap.
-    was_added: bool,
 }
 
 /// A workflow that used to erase the same data.
@@ -156,9 +169,8 @@ fn find_handover(
     other: &LedgerRecord,
 ) -> Option<(String, Predecessor)> {
     let is_local = observed.is_in_namespace(&key.0);
-    let handover = other.handover.as_ref().filter(|handover| {
-        (is_local || !handover.was_added) && handover.claims.overlaps(own, is_local)
-    })?;
+    let mut handovers = other.handovers.iter();
+    let handover = handovers.rfind(|handover| handover.claims.overlaps(own, is_local))?;
     let predecessor = Predecessor {
         is_duplicate: true,
         duplicate_until: Some(handover.at),
@@ -234,69 +246,87 @@ fn is_duplicate(observed: &ObservedState) -> bool {
         && observed.shared_view().is_none()
 }
 
-fn desired_claims(observed: &ObservedState) -> RecordedClaims {
-    RecordedClaims::new(observed.claims().desired, &observed.workflow.spec.targets)
+/// Returns the data that the spec selects, and the data that only the deployed rules still erase.
+fn find_erased_data(observed: &ObservedState) -> (RecordedClaims, RecordedClaims) {
+    let (claims, targets) = (observed.claims(), &observed.workflow.spec.targets);
+    let established = RecordedClaims::by_address(claims.established().to_vec(), targets);
+    let desired = RecordedClaims::new(claims.desired, targets);
+    let outgoing = established.without(&desired);
+    (desired, outgoing)
 }
 
-/// Returns the data that the workflow has been erasing, and that its spec no longer selects.
-fn find_given_up(observed: &ObservedState) -> RecordedClaims {
-    let established = observed.claims().established().to_vec();
-    let earlier = match recorded(observed) {
-        Some(record) => record.claims.clone(),
-        // The ledger may have received its first data since it was last read.
-        None if !established.is_empty() => {
-            RecordedClaims::new(established, &observed.workflow.spec.targets)
-        }
-        None => RecordedClaims::default(),
-    };
-    let mut given_up = RecordedClaims::default();
-    given_up.relinquish(&earlier, &desired_claims(observed));
-    given_up
+/// Returns the data of `record` that is no longer `kept`.
+fn find_given_up(
+    observed: &ObservedState,
+    record: &LedgerRecord,
+    kept: &RecordedClaims,
+) -> RecordedClaims {
+    let targets = RecordedClaims::by_name(&observed.workflow.spec.targets);
+    record.claims.clone().without(kept).without(&targets)
 }
 
 /// Returns whether the record must account for every hold and opt-out that the ledger has acknowledged.
 #[must_use]
 pub fn gives_up_data(observed: &ObservedState) -> bool {
-    !find_given_up(observed).is_empty()
+    let (desired, outgoing) = find_erased_data(observed);
+    let drops_claims = |record| !find_given_up(observed, record, &desired).is_empty();
+    !outgoing.is_empty() || recorded(observed).is_some_and(drops_claims)
+}
+
+fn record_handover(
+    observed: &ObservedState,
+    record: &mut LedgerRecord,
+    given_up: RecordedClaims,
+    at: Timestamp,
+) {
+    // A URL proves no access, so withdrawing an overlap must not affect another namespace's workflow.
+    let neighbors = observed.neighbors.iter();
+    let foreign =
+        neighbors.filter(|(key, _)| record.adds_overlap && !observed.is_in_namespace(&key.0));
+    let originals = Vec::from_iter(foreign.flat_map(|(_, other)| other.established()));
+    let claims = given_up.apart_from(&originals);
+    record.handovers.push(Handover { claims, at });
+    while record.handovers.len() > 1
+        && json!(record.handovers).to_string().len() > MAX_DATASET_BYTES
+    {
+        record.handovers.remove(0);
+    }
 }
 
 fn record_erased_data(observed: &ObservedState, record: &mut LedgerRecord) {
-    let has_holds = record.last_hold_at.is_some();
-    let adds_overlap = overlap::sharing(observed).overlap == Some(Overlap::Added);
-    // No hold was placed for data that the workflow is not allowed to erase.
-    if !observed.rules_files.unusable.is_empty() || has_holds && adds_overlap {
+    if !observed.rules_files.unusable.is_empty() {
         return;
     }
-    let (own, given_up) = (desired_claims(observed), find_given_up(observed));
+    let (desired, outgoing) = find_erased_data(observed);
+    let own = desired.and(outgoing);
+    let given_up = find_given_up(observed, record, &own);
     match &observed.ledger {
         _ if given_up.is_empty() => {}
         LedgerState::Known(summary) if summary.suppresses_nobody => {}
         LedgerState::Known(summary) => {
-            let earlier = record.handover.take();
-            let was_added = record.adds_overlap && earlier.as_ref().is_none_or(|e| e.was_added);
-            let mut claims = earlier.map(|e| e.claims).unwrap_or_default();
-            claims.relinquish(&given_up, &own);
-            record.handover = Some(Handover {
-                claims: claims.truncate(),
-                at: summary.read_at,
-                was_added,
-            });
+            record_handover(observed, record, given_up.clone(), summary.read_at);
         }
         _ => return,
     }
-    record.handover.take_if(|handover| {
-        handover.claims.relinquish(&RecordedClaims::default(), &own);
-        handover.claims.is_empty()
+    let has_holds = record.last_hold_at.is_some();
+    let adds_overlap = overlap::sharing(observed).overlap == Some(Overlap::Added);
+    // No hold was placed for data that the workflow is not allowed to erase.
+    if has_holds && adds_overlap {
+        record.claims = record.claims.clone().without(&given_up);
+    } else {
+        (record.claims, record.adds_overlap) = (own.truncate(), adds_overlap);
+    }
+    record.handovers.retain_mut(|handover| {
+        handover.claims = handover.claims.clone().without(&record.claims);
+        !handover.claims.is_empty()
     });
-    let earlier = record.relinquished.clone();
-    match has_holds {
-        true => record.relinquished.relinquish(&given_up, &own),
-        false => record.relinquished = RecordedClaims::default(),
+    let earlier = std::mem::take(&mut record.relinquished);
+    if has_holds {
+        record.relinquished = earlier.clone().and(given_up).without(&record.claims);
     }
     if record.relinquished != earlier {
         record.relinquished_hold_at = record.last_hold_at;
     }
-    (record.claims, record.adds_overlap) = (own.truncate(), adds_overlap);
 }
 
 fn record_predecessors(observed: &ObservedState, record: &mut LedgerRecord) {

@@ -11,6 +11,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::api::{DynamicObject, ListParams};
+use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource, ResourceExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -87,7 +88,7 @@ pub struct ObservedState {
     /// Whether the keys Secret exists without the workflow's labels, for example after a manual
     /// restore.
     pub keys_unlabeled: bool,
-    /// The ledgers of the other workflows of all namespaces, including deleted ones.
+    /// The ledgers of the namespace's other workflows, of the `neighbors`, and of all deleted workflows.
     pub other_ledgers: BTreeMap<ObjectKey, LedgerRecord>,
     /// Certificates, by the name of their Secret.
     pub certificates: BTreeMap<String, CertificateInfo>,
@@ -259,7 +260,6 @@ pub async fn observe(
         pods,
         ownership: assess_ownership(&workflow, &children, &own_secrets),
         children,
-        other_ledgers: find_other_ledgers(ctx, owner),
         gateway_binding: gateway_binding
             .map(|b| observe_binding(&b, Frontend::Gateway, namespace, name)),
         desk_binding: desk_binding.map(|b| observe_binding(&b, Frontend::Desk, namespace, name)),
@@ -274,12 +274,13 @@ pub async fn observe(
     };
     let contents = Box::pin(read_rules_files(&ctx.client, &observed.workflow)).await?;
     observed.load_rules_files(&contents);
-    observed.neighbors = controller_state
-        .claims
-        .update(&observed.workflow, observed.claims());
     for secret in own_secrets {
         observed.record_secret(&secret);
     }
+    observed.neighbors = controller_state
+        .claims
+        .update(&observed.workflow, observed.claims());
+    observed.other_ledgers = find_other_ledgers(ctx, references, owner, &observed.neighbors);
     if observed.keys.is_none() {
         let keys = names::rights::keys(name);
         let found = call_api(
@@ -364,11 +365,25 @@ pub(super) fn register_deployed_claims(
 }
 
 /// Reads [`ObservedState::other_ledgers`] from the keys Secrets, which outlive their workflows.
-fn find_other_ledgers(ctx: &Context, owner: Owner<'_>) -> BTreeMap<ObjectKey, LedgerRecord> {
+fn find_other_ledgers(
+    ctx: &Context,
+    references: &ReferenceCaches,
+    owner: Owner<'_>,
+    neighbors: &Neighbors,
+) -> BTreeMap<ObjectKey, LedgerRecord> {
     let cache = &ctx.caches.objects;
+    let is_deleted = |(namespace, name): &ObjectKey| {
+        let workflow = references
+            .workflows
+            .get(&ObjectRef::new(name).within(namespace));
+        workflow.is_none_or(|workflow| workflow.metadata.deletion_timestamp.is_some())
+    };
     let owners = cache.owners("Secret", labels::WORKFLOW).into_iter();
     owners
-        .filter(|(namespace, name)| namespace != owner.namespace || name != owner.name)
+        .filter(|key| match key.0 == owner.namespace {
+            true => key.1 != owner.name,
+            false => neighbors.contains_key(key) || is_deleted(key),
+        })
         .filter_map(|(namespace, name)| {
             let other = Owner {
                 namespace: &namespace,
@@ -627,7 +642,10 @@ impl ObservedState {
         let running = self.running_config();
         let locations = self.locations(running.as_ref());
         let mut findings = self.ledger.summary().into_iter().flat_map(|s| &s.findings);
+        let record = self.keys.as_ref().and_then(|keys| keys.ledger.as_ref());
         Claims {
+            recorded: record.map(LedgerRecord::claims).unwrap_or_default(),
+            former: record.map(LedgerRecord::former_claims).unwrap_or_default(),
             has_cascade: findings.any(|(_, finding)| finding.name() == CASCADE_BETWEEN_WORKFLOWS),
             ..Claims::new(&self.workflow, &locations, running.as_ref())
         }

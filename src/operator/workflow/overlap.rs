@@ -39,15 +39,13 @@ fn find_conflict<'a>(observed: &'a ObservedState, own: &'a Claims) -> Option<Con
         !established.any(|earlier| earlier.erases(claim, dataset))
     };
     let conflicts = observed.neighbors.iter().filter_map(|(workflow, other)| {
-        let (established, all) = (
-            Vec::from_iter(other.established()),
-            Vec::from_iter(other.all()),
-        );
+        let established = Vec::from_iter(other.established());
+        let reserved = Vec::from_iter(other.reserved());
         let contested = shared(own.established(), &established).next();
         let (overlap, (claim, dataset)) = match contested {
             Some(example) if other.overlap.is_some() => (Overlap::Mutual, example),
             Some(example) => (Overlap::OneSided, example),
-            None => (Overlap::Added, shared(own.all(), &all).find(is_new)?),
+            None => (Overlap::Added, shared(own.all(), &reserved).find(is_new)?),
         };
         Some(Conflict {
             overlap,

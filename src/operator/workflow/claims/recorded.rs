@@ -11,7 +11,7 @@ use super::{Claim, Dataset};
 use domicile_api::rights_targets::Target;
 
 /// The size to which the datasets of all targets are cut, so that they fit in an annotation.
-const MAX_DATASET_BYTES: usize = 48 * 1024;
+pub const MAX_DATASET_BYTES: usize = 48 * 1024;
 
 /// Claims in which the name of a store replaces that of its target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,10 +51,20 @@ impl RecordedClaims {
     /// `claims` are those of `targets`. Unrelated workflows often have manual targets of the same name,
     /// so these count only if there is no other.
     #[must_use]
-    pub fn new(mut claims: Vec<Claim>, targets: &[Target]) -> Self {
-        if claims.is_empty() {
-            return Self(targets.iter().map(|t| claim_by_name(&t.name)).collect());
+    pub fn new(claims: Vec<Claim>, targets: &[Target]) -> Self {
+        match claims.is_empty() {
+            true => Self::by_name(targets),
+            false => Self::by_address(claims, targets),
         }
+    }
+
+    #[must_use]
+    pub fn by_name(targets: &[Target]) -> Self {
+        Self(targets.iter().map(|t| claim_by_name(&t.name)).collect())
+    }
+
+    #[must_use]
+    pub fn by_address(mut claims: Vec<Claim>, targets: &[Target]) -> Self {
         for claim in &mut claims {
             let target = targets.iter().find(|t| t.name == claim.target);
             if let Some(store) = target.and_then(|t| t.postgresql.as_ref()?.store_ref.as_ref()) {
@@ -95,29 +105,53 @@ impl RecordedClaims {
         })
     }
 
-    /// Adds the `earlier` claims, and then removes the datasets that `current` erases in full.
-    pub fn relinquish(&mut self, earlier: &Self, current: &Self) {
-        self.0.extend_from_slice(&earlier.0);
+    /// Returns the claims without the datasets that `current` erases in full.
+    #[must_use]
+    pub fn without(mut self, current: &Self) -> Self {
         self.0.retain_mut(|claim| {
-            let systems = current
-                .0
-                .iter()
-                .filter(|other| other.has_same_system(claim) || other.target == claim.target);
-            let systems = Vec::from_iter(systems);
-            // A claim by name does not say which part of the data it means.
-            if claim.addresses.is_empty() {
-                let datasets = &mut claim.datasets;
-                datasets.retain(|dataset| !systems.iter().any(|other| other.selects(dataset)));
+            let is_named = claim.addresses.is_empty();
+            let systems = Vec::from_iter(current.0.iter().filter(|other| {
+                other.has_same_system(claim)
+                    || other.target == claim.target && (is_named || other.addresses.is_empty())
+            }));
+            // The target has another server now, so its name no longer stands for this one.
+            if systems.is_empty() && current.0.iter().any(|other| other.target == claim.target) {
+                claim.target.clear();
             }
-            let kept = Vec::from_iter(systems.iter().flat_map(|other| &other.datasets));
-            claim.datasets.retain(|dataset| {
-                !kept.iter().any(|other| {
+            claim.datasets.retain(|dataset| match is_named {
+                // A claim by name does not say which part of the data it means.
+                true => !systems.iter().any(|other| other.selects(dataset)),
+                false => !systems.iter().flat_map(|s| &s.datasets).any(|other| {
                     let mut constants = other.only.iter();
                     other.name == dataset.name
                         && constants.all(|(field, value)| dataset.only.get(field) == Some(value))
-                })
+                }),
             });
             !claim.datasets.is_empty()
         });
+        self
+    }
+
+    /// Returns the claims without the datasets of which `others` erase any part.
+    #[must_use]
+    pub fn apart_from(mut self, others: &[&Claim]) -> Self {
+        self.0.retain_mut(|claim| {
+            let mut datasets = std::mem::take(&mut claim.datasets);
+            datasets.retain(|dataset| !others.iter().any(|other| other.erases(claim, dataset)));
+            claim.datasets = datasets;
+            !claim.datasets.is_empty()
+        });
+        self
+    }
+
+    #[must_use]
+    pub fn and(mut self, other: Self) -> Self {
+        self.0.extend(other.0);
+        self
+    }
+
+    #[must_use]
+    pub fn as_slice(&self) -> &[Claim] {
+        &self.0
     }
 }

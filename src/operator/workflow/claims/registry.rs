@@ -12,7 +12,7 @@ use crate::common::lock;
 use crate::common::work_queue::{ObjectKey, object_key};
 use domicile_api::RightsWorkflow;
 
-/// The claims of the other workflows that use one of a workflow's systems.
+/// The claims of the other workflows that use or have used one of a workflow's systems.
 pub type Neighbors = BTreeMap<ObjectKey, Arc<Claims>>;
 
 struct Entry {
@@ -31,8 +31,10 @@ struct State {
 impl State {
     fn find_neighbors(&self, key: &ObjectKey, claims: &Claims) -> Neighbors {
         let is_neighbor = |other: &Claims| {
-            let mut own = claims.all();
-            own.any(|own| other.all().any(|other| own.has_same_system(other)))
+            claims.reserved().chain(&claims.former).any(|own| {
+                let mut others = other.reserved().chain(&other.former);
+                others.any(|other| own.has_same_system(other))
+            })
         };
         let entries = self.entries.iter();
         entries

@@ -13,6 +13,7 @@ use super::{cluster_with_requests, sample_cluster, workflow_config};
 use crate::workflow::ledger_identity::{gives_up_data, problem};
 use domicile_api::conditions::{READY, reasons};
 use domicile_api::labels;
+use domicile_requests::workflow_file::Overlap;
 
 fn initialize_ledger_store(cluster: &mut FakeCluster, system_identifier: &str) {
     let name = cluster.observed.workflow.spec.ledger_ref.name.clone();
@@ -295,41 +296,91 @@ fn giving_up_a_tenant_with_holds_suspends_the_workflow_that_takes_it() {
 
 const SHOP_URL: &str = "postgresql://a@db.example/shop";
 
-fn give_up_customers(cluster: &mut FakeCluster) {
+fn set_table(cluster: &mut FakeCluster, table: &str) {
     cluster.update_workflow(|w| {
-        w.spec.targets[0].postgresql.as_mut().unwrap().erase[0].table = "staff".into();
+        w.spec.targets[0].postgresql.as_mut().unwrap().erase[0].table = table.into();
     });
+}
+
+fn see_record(cluster: &mut FakeCluster, old: &FakeCluster) {
+    let record = old.observed.keys.clone().unwrap().ledger.unwrap();
+    let key = (old.observed.workflow.namespace().unwrap(), "old".into());
+    cluster.observed.other_ledgers.insert(key, record);
+    cluster.settle();
 }
 
 /// Returns a workflow of `namespace` that erases the customers, and sees the record of `old`.
 fn successor_of(old: &FakeCluster, namespace: &str) -> FakeCluster {
     let mut new = used_workflow(namespace, "b", (SHOP_URL, "customer"));
-    let record = old.observed.keys.clone().unwrap().ledger.unwrap();
-    let key = (old.observed.workflow.namespace().unwrap(), "old".into());
-    new.observed.other_ledgers.insert(key, record);
-    new.settle();
+    see_record(&mut new, old);
     new
 }
 
+fn place_hold(cluster: &mut FakeCluster) {
+    let placed_at = Some(jiff::Timestamp::UNIX_EPOCH);
+    (
+        cluster.ledger.last_hold_at,
+        cluster.ledger.last_active_hold_at,
+    ) = (placed_at, placed_at);
+    cluster.tick();
+}
+
 #[test]
-fn data_is_given_up_only_with_a_successful_read_of_the_holds() {
-    for namespace in ["ns", "other"] {
+fn data_is_given_up_only_once_it_is_undeployed_and_its_holds_are_known() {
+    for (namespace, is_paused) in [("ns", false), ("other", false), ("ns", true)] {
         let mut old = used_workflow("ns", "a", (SHOP_URL, "customer"));
+        let mut new = used_workflow(namespace, "b", (SHOP_URL, "orders"));
         assert!(!gives_up_data(&old.observed));
-        old.ledger_reachable = false;
+        if is_paused {
+            pause(&mut old);
+        }
+        old.ledger_reachable = is_paused;
         old.tick();
-        give_up_customers(&mut old);
+        set_table(&mut old, "staff");
         old.settle();
         assert!(gives_up_data(&old.observed));
+        set_table(&mut new, "customer");
+        assert_eq!(reconcile([&mut old, &mut new])[1], Some(Overlap::Added));
 
-        let placed_at = Some(jiff::Timestamp::UNIX_EPOCH);
-        (old.ledger.last_hold_at, old.ledger.last_active_hold_at) = (placed_at, placed_at);
         old.ledger_reachable = true;
-        old.tick();
-        old.settle();
+        place_hold(&mut old);
+        old.update_workflow(|w| w.annotations_mut().clear());
+        assert_eq!(reconcile([&mut old, &mut new])[0], None);
         assert!(!gives_up_data(&old.observed));
         assert!(workflow_config(&successor_of(&old, namespace)).suspends_erasures());
+        // The operator reads the record of another namespace's workflow only if that is a neighbor.
+        assert_eq!(new.observed.neighbors.len(), 1);
     }
+}
+
+#[test]
+fn workflows_with_holds_can_swap_their_tables() {
+    let mut first = used_workflow("ns", "a", (SHOP_URL, "customer"));
+    let mut second = used_workflow("ns", "b", (SHOP_URL, "staff"));
+    for (cluster, table) in [(&mut first, "staff"), (&mut second, "customer")] {
+        place_hold(cluster);
+        cluster.settle();
+        set_table(cluster, table);
+    }
+    reconcile([&mut first, &mut second]);
+    let overlaps = reconcile([&mut first, &mut second]);
+    assert!(!overlaps.contains(&Some(Overlap::Added)), "{overlaps:?}");
+    assert!(workflow_config(&successor_of(&first, "ns")).suspends_erasures());
+}
+
+#[test]
+fn target_that_leads_to_another_server_gives_up_the_old_one() {
+    let mut old = used_workflow("ns", "b", (SHOP_URL, "customer"));
+    place_hold(&mut old);
+    old.settle();
+    let moved = used_workflow("ns", "b", ("postgresql://a@new.example/shop", "customer"));
+    old.observed.url_locations = moved.observed.url_locations;
+    old.settle();
+    assert!(workflow_config(&successor_of(&old, "other")).suspends_erasures());
+
+    let mut namesake = used_workflow("ns", "b", ("postgresql://a@third.example/shop", "customer"));
+    see_record(&mut namesake, &old);
+    assert_eq!(problem(&namesake.observed).map(|p| p.message), None);
 }
 
 #[test]
@@ -338,7 +389,7 @@ fn giving_up_data_with_opt_outs_makes_the_successors_lookups_incomplete() {
         let mut old = used_workflow("ns", "a", (SHOP_URL, "customer"));
         old.ledger.suppresses_nobody = !has_opt_outs;
         old.tick();
-        give_up_customers(&mut old);
+        set_table(&mut old, "staff");
         old.settle();
         let mut new = successor_of(&old, namespace);
         let config = workflow_config(&new);
@@ -354,6 +405,12 @@ fn giving_up_data_with_opt_outs_makes_the_successors_lookups_incomplete() {
                 .insert(labels::ACCEPT_LOST_LEDGER.into(), value.into());
         });
         new.settle();
+        // The acceptance outlasts a later handover of other data.
+        old.now += jiff::SignedDuration::from_hours(1);
+        old.tick();
+        set_table(&mut old, "orders");
+        old.settle();
+        see_record(&mut new, &old);
         assert_eq!(problem(&new.observed).map(|p| p.message), None);
         assert_eq!(workflow_config(&new).sharing, config.sharing);
     }
@@ -373,7 +430,7 @@ fn withdrawing_an_overlap_that_another_namespace_added_changes_nothing() {
     reconcile([&mut original, &mut other]);
     other.ledger.suppresses_nobody = false;
     other.tick();
-    give_up_customers(&mut other);
+    set_table(&mut other, "staff");
     reconcile([&mut original, &mut other]);
     let original = successor_of(&other, "ns");
     assert_eq!(problem(&original.observed).map(|p| p.message), None);
