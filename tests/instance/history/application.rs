@@ -205,6 +205,8 @@ pub struct Manifest {
     pub id: String,
     pub former_ids: Vec<String>,
     pub covered_tables: Vec<String>,
+    /// The tables that the data map declares to have no personal data.
+    pub impersonal_tables: Vec<String>,
     pub has_phone_rule: bool,
     /// Whether the manifest has `spec.resolve`. The shortest one does not.
     pub has_lookup: bool,
@@ -219,6 +221,7 @@ impl Manifest {
             id: "customerId".into(),
             former_ids: Vec::new(),
             covered_tables: Vec::new(),
+            impersonal_tables: Vec::new(),
             has_phone_rule: false,
             has_lookup: false,
             accepted: Vec::new(),
@@ -274,7 +277,9 @@ impl Manifest {
         // A rule with `only` leaves the other tenant's rows undeclared.
         let filtered = erase.iter().filter(|rule| rule.get("only").is_some());
         let declared: Vec<Value> = filtered
-            .map(|rule| json!({"table": rule["table"], "subjectData": "None"}))
+            .filter_map(|rule| rule["table"].as_str())
+            .chain(self.impersonal_tables.iter().map(String::as_str))
+            .map(|table| json!({"table": table, "subjectData": "None"}))
             .collect();
         if !declared.is_empty() {
             rules["dataMap"] = json!(declared);

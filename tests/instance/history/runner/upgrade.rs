@@ -28,6 +28,7 @@ pub async fn submit_during_upgrade(kill: Option<Kill>) -> Result<usize, Violatio
     let fixture = &runner.store.fixture;
     fixture.update_store(|store| store.spec.durability = Durability::Required);
     runner.store.sql("app", "CREATE TABLE t (v bigint)").await;
+    runner.manifest.impersonal_tables.push("t".into());
     runner.sign_up_all(ACCOUNTS).await;
     runner.store.install_new_version().await;
     let writer = Writer::start(&runner.store.fixture, 3);
