@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cascade_export::is_owner_key;
-use crate::coverage::format_key_map;
+use crate::coverage::{format_key_map, uncovered_child};
 use crate::rule_graph::{ForeignKey, RuleGraph, can_find_by, columns_to_clear, matches_column};
 use domicile_api::rights_targets::TableErasure;
 use domicile_requests::model::{Finding, Severity};
@@ -21,12 +21,18 @@ pub fn shared_cascades(graph: &RuleGraph<'_>, erased: &BTreeSet<u32>) -> Vec<Fin
         let child = graph.table_name(key.child);
         let parent = graph.table_name(key.parent);
         let columns = key.columns.join(", ");
+        // A declaration would not delete the rows whose parent is only anonymized.
+        let remedy = match uncovered_child(graph, &key) {
+            Some(remaining) => format!("In addition, {}", remaining.detail),
+            None => format!(
+                "To delete them, declare {{table: {child}, columns: [{columns}], subjectData: None}} in dataMap. To keep them, add a \
+                 rule for {child} with follow: {} and clearColumns: [{}]",
+                format_key_map(&key, parent),
+                columns_to_clear(key.columns, key.referenced)
+            ),
+        };
         let detail = format!(
-            "deleting a row of {parent} cascades to the rows of {child} that refer to it by {columns}, {doubt}. To delete them, declare \
-             {{table: {child}, columns: [{columns}], subjectData: None}} in dataMap. To keep them, add a rule for {child} with follow: {} \
-             and clearColumns: [{}]",
-            format_key_map(&key, parent),
-            columns_to_clear(key.columns, key.referenced)
+            "deleting a row of {parent} cascades to the rows of {child} that refer to it by {columns}, {doubt}. {remedy}"
         );
         let name = format!("{child}.{}", key.columns.join(","));
         Some(Finding {

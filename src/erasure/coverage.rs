@@ -207,7 +207,7 @@ fn erasure_unlinks(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
 
 /// Returns an omission if the rules do not account for the rows that refer by `key` to a data
 /// subject's row.
-fn uncovered_child(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> Option<Finding> {
+pub(crate) fn uncovered_child(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> Option<Finding> {
     let (child, parent) = (graph.table_name(key.child), graph.table_name(key.parent));
     let columns = key.columns.join(", ");
     if graph.is_shared_parent(key.parent) {

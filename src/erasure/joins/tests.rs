@@ -462,7 +462,11 @@ fn cascade_continues_through_anonymized_rows() {
         ])
     };
     let report = "cascades to the rows of customer that refer to it by referrer";
-    assert!(finding_details(referrals, &customers(&["name"])).contains(report));
+    let details = finding_details(referrals, &customers(&["name"]));
+    assert!(details.contains(report));
+    // The rows remain if the address is shared, so no declaration can delete them.
+    assert!(details.contains("are not erased when"), "{details}");
+    assert!(!details.contains("To delete them"), "{details}");
     assert!(!finding_details(referrals, &customers(&["name", "home"])).contains(report));
 }
 

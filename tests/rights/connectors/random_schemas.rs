@@ -119,10 +119,10 @@ async fn check_model(
     let connector = postgres.connector_for_rules(rules);
     let subject = [identifiers(&[("personId", "1"), ("code", "1")])];
     let findings = connector.check().await.unwrap();
-    // A cascade into shared rows erases too much, but leaves nothing behind.
+    // A cascade that only needs a declaration erases too much, but must leave nothing behind.
     let is_complete = findings
         .iter()
-        .all(|f| f.severity == Severity::Advice || f.detail.contains(" cascades to the rows of "));
+        .all(|f| f.severity == Severity::Advice || f.detail.contains("To delete them, declare"));
     if is_complete {
         let (evidence, items) = export_ok(&*connector, &subject[0]).await;
         check_export(model, &evidence, &items)?;
