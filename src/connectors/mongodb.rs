@@ -127,14 +127,17 @@ impl MongoDbConnector {
         })
     }
 
+    async fn connect(&self, cache: &ClientCache) -> Result<MongoClient, TargetError> {
+        MongoClient::open(&self.credentials_dir, &self.login, cache, &self.limits).await
+    }
+
     /// Connects, and checks that the server is the primary and that every rule's collection is
     /// usable.
     async fn connect_and_validate(
         &self,
         cache: &ClientCache,
     ) -> Result<(MongoClient, Topology), TargetError> {
-        let client =
-            MongoClient::open(&self.credentials_dir, &self.login, cache, &self.limits).await?;
+        let client = self.connect(cache).await?;
         let topology = client.topology(&self.limits).await?;
         let collections = client.list_collections(&self.rules, &self.limits).await?;
         for rule in &self.rules {

@@ -28,13 +28,7 @@ impl MongoDbConnector {
     /// Returns the findings for all rules and for the deployment.
     pub(super) async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
         let limits = &self.limits;
-        let client = MongoClient::open(
-            &self.credentials_dir,
-            &self.login,
-            &self.probe_client,
-            limits,
-        )
-        .await?;
+        let client = self.connect(&self.probe_client).await?;
         let topology = client.topology(limits).await?;
         let collections = client.list_collections(&self.rules, limits).await?;
         let mut findings = Vec::new();
@@ -83,13 +77,7 @@ impl MongoDbConnector {
     /// Reads how far back the oplog reaches, if there is one that the user may read.
     pub(super) async fn read_oplog_bound(&self) -> Result<Vec<ResidueBound>, TargetError> {
         let limits = &self.limits;
-        let client = MongoClient::open(
-            &self.credentials_dir,
-            &self.login,
-            &self.probe_client,
-            limits,
-        )
-        .await?;
+        let client = self.connect(&self.probe_client).await?;
         if client.topology(limits).await?.sharded {
             return Ok(Vec::new());
         }
