@@ -55,7 +55,7 @@ use self::collections::validate_collection;
 use self::count::ReadOptions;
 use self::erase::WriteResult;
 use self::export::DocumentExporter;
-use self::queries::{SubjectQuery, batch_filter};
+use self::queries::{SubjectQuery, any_case_filter, batch_filter};
 use self::validation::validate_rules;
 use domicile_api::rights_targets::{CollectionErasure, IdentifierRequirements};
 use domicile_erasure::connector::{
@@ -179,15 +179,15 @@ impl MongoDbConnector {
         Ok(states)
     }
 
-    /// Returns the filter for the held data subjects' documents of each rule, or none without a hold.
-    async fn held_filters(
+    /// Returns the held data subjects' queries for each rule, or none without a hold.
+    async fn held_queries(
         &self,
         client: &MongoClient,
         held: &[Identifiers],
-    ) -> Result<Vec<Document>, TargetError> {
-        let mut filters = Vec::new();
+    ) -> Result<Vec<Vec<SubjectQuery>>, TargetError> {
+        let mut by_rule = Vec::new();
         if held.is_empty() {
-            return Ok(filters);
+            return Ok(by_rule);
         }
         let options = self.primary_read_options();
         for rule in &self.rules {
@@ -198,9 +198,9 @@ impl MongoDbConnector {
             client
                 .add_stored_spellings(rule, Vec::from_iter(&mut queries), &options)
                 .await?;
-            filters.push(batch_filter(&Vec::from_iter(&queries)));
+            by_rule.push(queries);
         }
-        Ok(filters)
+        Ok(by_rule)
     }
 
     /// Fails the data subjects whose erasure would affect others in an array, or change a document that a
@@ -214,15 +214,17 @@ impl MongoDbConnector {
         guards: ErasureGuards<'_>,
     ) -> Result<Vec<Vec<Document>>, TargetError> {
         let options = self.primary_read_options();
-        let held_filters = self.held_filters(client, guards.held).await?;
+        let held_queries = self.held_queries(client, guards.held).await?;
         let mut exclusions = Vec::new();
         for (rule_index, rule) in self.rules.iter().enumerate() {
-            let mut held = Vec::new();
-            for (held_rule, filter) in self.rules.iter().zip(&held_filters) {
+            let (mut held, mut excluded) = (Vec::new(), Vec::new());
+            for (held_rule, queries) in self.rules.iter().zip(&held_queries) {
                 // Removing one data subject's elements leaves those of another intact.
                 let is_separate = rule.take_out.is_some() && held_rule.take_out.is_some();
                 if rule.collection == held_rule.collection && !is_separate {
-                    held.push(filter.clone());
+                    let queries = Vec::from_iter(queries);
+                    held.push(batch_filter(&queries));
+                    excluded.push(any_case_filter(&queries));
                 }
             }
             let mut queries: Vec<&SubjectQuery> = Vec::new();
@@ -240,7 +242,7 @@ impl MongoDbConnector {
                     *state = Err(error);
                 }
             }
-            exclusions.push([held, arrays.unchecked].concat());
+            exclusions.push([excluded, arrays.unchecked].concat());
         }
         Ok(exclusions)
     }

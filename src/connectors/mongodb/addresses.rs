@@ -1,7 +1,7 @@
 //! Finds the letter cases in which a MongoDB collection stores the email addresses of a batch.
 //!
 //! A collation applies to a whole command, where it would also widen the comparison of IDs. A read
-//! therefore collects the stored spellings first, and all other commands compare them exactly.
+//! therefore collects the stored spellings first, and all other commands select by them exactly.
 
 use std::collections::{BTreeMap, BTreeSet};
 

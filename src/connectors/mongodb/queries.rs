@@ -11,7 +11,7 @@
 use mongodb::bson::{Bson, Document, doc};
 
 use super::array_elements::{ElementSelector, FieldConditions, one_of};
-use super::values::{candidate_values, matches_any};
+use super::values::{any_case_patterns, candidate_values, matches_any};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::identifiers::optional_values;
 use domicile_requests::model::Identifiers;
@@ -157,6 +157,22 @@ pub fn batch_filter(queries: &[&SubjectQuery]) -> Document {
         },
         |merged| merged.filter(),
     )
+}
+
+/// Returns [`batch_filter`] with email addresses in any letter case, including those that no
+/// document has yet. No index serves it, so use it only to narrow another filter.
+#[must_use]
+pub fn any_case_filter(queries: &[&SubjectQuery]) -> Document {
+    let mut widened = match merge_queries(queries) {
+        Some(merged) => vec![merged],
+        None => queries.iter().copied().cloned().collect(),
+    };
+    for query in &mut widened {
+        for values in query.subject_conditions.values_mut() {
+            values.extend(any_case_patterns(values));
+        }
+    }
+    batch_filter(&Vec::from_iter(&widened))
 }
 
 /// Restricts a filter to documents that are not yet erased. With `clearFields`, these still have at

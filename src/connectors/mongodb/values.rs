@@ -5,18 +5,21 @@
 //! one, as a number, a UUID or an ObjectId. Each candidate is a literal value, never an operator or
 //! a regular expression.
 
+use std::collections::BTreeSet;
 use std::str::FromStr as _;
 
 use mongodb::bson::{
-    Binary, Bson, Decimal128, Document, Uuid, oid::ObjectId, uuid::UuidRepresentation,
+    Binary, Bson, Decimal128, Document, Regex, Uuid, oid::ObjectId, uuid::UuidRepresentation,
 };
 
 use crate::templates::spellings;
 use domicile_erasure::export_values::is_same_number;
-use domicile_requests::identifier_variants::trim;
+use domicile_requests::identifier_variants::{is_email_address, trim};
 
 /// The precision of Decimal128.
 const MAX_DECIMAL_DIGITS: usize = 34;
+/// Keeps a pattern below the server's limit of 16 KiB.
+const ADDRESSES_PER_PATTERN: usize = 16;
 /// The byte orders in which drivers have stored UUIDs.
 const UUID_REPRESENTATIONS: [UuidRepresentation; 4] = [
     UuidRepresentation::Standard,
@@ -62,6 +65,30 @@ fn add_number(text: &str, add: &mut impl FnMut(Bson)) {
     {
         add(Bson::Decimal128(number));
     }
+}
+
+/// Returns regular expressions that match exactly the email addresses among `values`, in any letter
+/// case.
+#[must_use]
+pub fn any_case_patterns(values: &[Bson]) -> Vec<Bson> {
+    let escape = |address: &str| {
+        let mut literal = String::new();
+        for c in address.chars() {
+            literal.extend(c.is_ascii_punctuation().then_some('\\'));
+            literal.push(c.to_ascii_lowercase());
+        }
+        literal
+    };
+    let texts = values.iter().filter_map(Bson::as_str).map(trim);
+    let addresses = texts.filter(|text| is_email_address(text));
+    let literals = Vec::from_iter(addresses.map(escape).collect::<BTreeSet<_>>());
+    let patterns = literals.chunks(ADDRESSES_PER_PATTERN).filter_map(|chunk| {
+        // Only a NUL is invalid, and no address has one.
+        let pattern = format!(r"^(?:{})\z", chunk.join("|")).try_into().ok()?;
+        let options = "i".try_into().ok()?;
+        Some(Bson::RegularExpression(Regex { pattern, options }))
+    });
+    patterns.collect()
 }
 
 /// Returns the values at the dotted path `field`, with arrays flattened and without null.

@@ -386,19 +386,22 @@ async fn document_that_becomes_held_or_shared_after_the_check_remains() {
     let rules = vec![rule("mail", "from", ""), rule("mail", "to", "")];
     let connector = fixture.connector_for_target(&target(rules));
     let guards = ErasureGuards {
-        held: &batch_with_email(BOB),
+        held: &[BOB, "zo\u{eb}+(1@x.y"].map(batch_with_email).concat(),
         ..ErasureGuards::default()
     };
     let ada = batch_with_email(ADA);
     let subjects = as_subjects(&ada);
     for (change, reason) in [
         (doc! {"to": BOB}, FailureReason::LegalHold),
+        (doc! {"to": "ZO\u{cb}+(1@X.y"}, FailureReason::LegalHold),
         (doc! {"from": [ADA, "c@x.y"]}, FailureReason::Refused),
     ] {
         mails.delete_many(doc! {}).await.unwrap();
         let own = [
             doc! {"_id": 1, "from": ADA},
             doc! {"_id": 2, "from": [ADA, ADA]},
+            doc! {"_id": 3, "from": ADA, "to": format!("{BOB}.au")},
+            doc! {"_id": 4, "from": ADA, "to": BOB.replace('.', "-")},
         ];
         mails.insert_many(own).await.unwrap();
         // The check reads the earlier version, and the deletion waits for the commit.
