@@ -51,9 +51,7 @@ use self::client::OpenSearchClient;
 use self::erase::{PendingSubject, RuleEraser};
 use self::indices::ResolvedIndices;
 use self::queries::{SubjectQuery, any_of, subject_query, subjects_within_limit};
-use self::shared_arrays::SharedArrayGuard;
 use self::validation::validate_rules;
-use crate::collateral_loss::CollateralLoss;
 use domicile_api::rights_targets::{IdentifierRequirements, IndexErasure};
 use domicile_erasure::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
@@ -61,12 +59,12 @@ use domicile_erasure::connector::{
 };
 use domicile_erasure::credentials::CredentialsVersion;
 use domicile_erasure::export::ExportWriter;
-use domicile_erasure::guards::{ErasureGuards, held_data_error};
+use domicile_erasure::guards::ErasureGuards;
 use domicile_erasure::identifiers::check_requirements;
 use domicile_requests::evidence::{Counts, Evidence, Fact};
 use domicile_requests::model::Finding;
 use domicile_requests::workflow_file::{Target, TargetLogin};
-use domicile_shared::target_error::TargetError;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The connector for one cluster.
 pub struct OpenSearchConnector {
@@ -176,26 +174,22 @@ impl OpenSearchConnector {
     }
 
     /// Refreshes the indices and counts each data subject's documents per rule. For an erasure,
-    /// which has `guards`, fails those who share a document and resets their counts.
+    /// which has `erasers`, fails those with a held or shared document and resets their counts, so
+    /// that nothing of theirs is erased.
     async fn count_documents(
         &self,
         client: &OpenSearchClient,
         all_indices: &[ResolvedIndices],
         batch: &mut [BatchMember],
-        guards: Option<ErasureGuards<'_>>,
+        erasers: &[RuleEraser<'_>],
     ) -> Result<(), TargetError> {
         for (rule_index, (rule, indices)) in self.rules.iter().zip(all_indices).enumerate() {
             client.refresh(&rule.index).await?;
             let queries = Vec::from_iter(batch.iter().filter_map(|p| p.queries.get(rule_index)));
-            let counts: Vec<Result<u64, TargetError>> = if let Some(guards) = guards {
-                let guard = SharedArrayGuard {
-                    client,
-                    rule,
-                    indices,
-                    guards,
-                    loss: CollateralLoss::Documents,
-                };
-                guard.count(&queries).await?
+            let counts: Vec<Result<u64, TargetError>> = if let Some(eraser) =
+                erasers.get(rule_index)
+            {
+                eraser.check(&queries).await?
             } else {
                 let filters = Vec::from_iter(queries.iter().map(|query| &query.filter));
                 let counts = client.count(&rule.index, &filters, None, indices.segment_replication);
@@ -203,7 +197,11 @@ impl OpenSearchConnector {
             };
             for (member, count) in batch.iter_mut().zip(counts) {
                 member.counts.push(*count.as_ref().unwrap_or(&0));
-                member.failure = member.failure.take().or(count.err());
+                // A hold is reported first, because no change to the workflow lifts it.
+                member.failure = match count {
+                    Err(hold) if hold.reason == FailureReason::LegalHold => Some(hold),
+                    count => member.failure.take().or(count.err()),
+                };
                 if member.failure.is_some() {
                     member.counts.fill(0);
                 }
@@ -212,51 +210,33 @@ impl OpenSearchConnector {
         Ok(())
     }
 
-    /// Fails the data subjects whose erasure would change a document that a held one's would change too,
-    /// and resets their counts, so that nothing of theirs is erased.
-    ///
-    /// Returns for each rule the queries that its writes must exclude, because a document can change after this check.
-    async fn guard_held_documents(
-        &self,
-        client: &OpenSearchClient,
-        all_indices: &[ResolvedIndices],
-        batch: &mut [BatchMember],
-        guards: ErasureGuards<'_>,
-    ) -> Result<Vec<Vec<Value>>, TargetError> {
-        let mut exclusions = Vec::new();
-        for (number, (rule, indices)) in self.rules.iter().zip(all_indices).enumerate() {
-            let mut held_rules = Vec::from_iter(self.rules.iter().zip(all_indices));
-            held_rules.retain(|(held_rule, held_indices)| {
+    /// Returns an eraser for each rule, with the held documents of all rules for the same indices.
+    fn erasers<'a>(
+        &'a self,
+        client: &'a OpenSearchClient,
+        all_indices: &'a [ResolvedIndices],
+        guards: ErasureGuards<'a>,
+    ) -> Result<Vec<RuleEraser<'a>>, TargetError> {
+        let mut erasers = Vec::new();
+        for (rule, indices) in self.rules.iter().zip(all_indices) {
+            let mut held = Vec::new();
+            for (held_rule, held_indices) in self.rules.iter().zip(all_indices) {
                 // Removing one data subject's elements leaves those of another intact.
                 let is_separate = rule.take_out.is_some() && held_rule.take_out.is_some();
-                !is_separate && indices.names.iter().any(|n| held_indices.names.contains(n))
-            });
-            let mut excluded = Vec::new();
-            for (held_rule, held_indices) in &held_rules {
-                let filters = held_filters(held_rule, held_indices, guards, held_rules.len())?;
-                for held in &filters {
-                    let queries: Vec<&Value> = batch
-                        .iter()
-                        .filter_map(|member| Some(&member.queries.get(number)?.filter))
-                        .collect();
-                    let primary_only = indices.segment_replication;
-                    let counts = client
-                        .count(&rule.index, &queries, Some(held), primary_only)
-                        .await?;
-                    for (member, count) in batch.iter_mut().zip(counts) {
-                        if count > 0 {
-                            let documents = format!("documents of {}", rule.index);
-                            member.failure = Some(held_data_error(&documents));
-                            member.counts.fill(0);
-                        }
-                    }
+                if !is_separate && indices.names.iter().any(|n| held_indices.names.contains(n)) {
+                    held.extend(held_filters(held_rule, held_indices, guards)?);
                 }
-                // The server would reject a query with the others too.
-                excluded.extend(filters.into_iter().next());
             }
-            exclusions.push(excluded);
+            erasers.push(RuleEraser {
+                client,
+                rule,
+                indices,
+                limits: &self.limits,
+                guards,
+                held,
+            });
         }
-        Ok(exclusions)
+        Ok(erasers)
     }
 
     /// Counts and then erases each data subject's documents, rule by rule.
@@ -268,17 +248,16 @@ impl OpenSearchConnector {
         let client = self.client(&self.erase_client)?;
         let all_indices = self.resolve_indices(&client).await?;
         let (mut batch, failures) = self.prepare_batch(&all_indices, subjects);
-        self.count_documents(&client, &all_indices, &mut batch, Some(guards))
+        let erasers = self.erasers(&client, &all_indices, guards)?;
+        self.count_documents(&client, &all_indices, &mut batch, &erasers)
             .await?;
-        let exclusions = self
-            .guard_held_documents(&client, &all_indices, &mut batch, guards)
-            .await?;
-        let rules = self.rules.iter().zip(&all_indices).enumerate();
-        let (element_rules, document_rules): (Vec<_>, Vec<_>) =
-            rules.partition(|(_, (rule, _))| rule.take_out.is_some());
+        let (element_rules, document_rules): (Vec<_>, Vec<_>) = erasers
+            .iter()
+            .enumerate()
+            .partition(|(_, eraser)| eraser.rule.take_out.is_some());
         // Delete documents first: their rules may match on the arrays from which the other rules
         // remove elements.
-        for (rule_index, (rule, indices)) in document_rules.into_iter().chain(element_rules) {
+        for (rule_index, eraser) in document_rules.into_iter().chain(element_rules) {
             let pending = batch.iter().enumerate().filter_map(|(i, member)| {
                 let (query, count) = (
                     member.queries.get(rule_index)?,
@@ -291,15 +270,6 @@ impl OpenSearchConnector {
                 })
             });
             let pending = pending.collect();
-            let limits = &self.limits;
-            let eraser = RuleEraser {
-                client: &client,
-                rule,
-                indices,
-                limits,
-                guards,
-                excluded: exclusions.get(rule_index).map_or(&[], Vec::as_slice),
-            };
             let failed = eraser
                 .run(pending)
                 .await
@@ -341,7 +311,7 @@ impl OpenSearchConnector {
             }
         }
         let (mut batch, failures) = self.prepare_batch(&all_indices, subjects);
-        self.count_documents(&client, &all_indices, &mut batch, None)
+        self.count_documents(&client, &all_indices, &mut batch, &[])
             .await?;
         let absent = self.probe_result_without_data(&all_indices);
         Ok(collect_results(batch, failures, |counts| {
@@ -378,13 +348,12 @@ impl OpenSearchConnector {
     }
 }
 
-/// Returns queries that together match the held data subjects' documents of a rule. One from each of `rule_count`
-/// rules fits into the half of the server's limit on clauses that a batch leaves.
+/// Returns queries that together match the held data subjects' documents of a rule, each within
+/// the server's limit on clauses.
 fn held_filters(
     rule: &IndexErasure,
     indices: &ResolvedIndices,
     guards: ErasureGuards<'_>,
-    rule_count: usize,
 ) -> Result<Vec<Value>, TargetError> {
     let mut queries = Vec::new();
     for held in guards.held {
@@ -401,7 +370,7 @@ fn held_filters(
         queries.push(subject_query(rule, &indices.fields, &searchable)?);
     }
     let clauses = queries.iter().map(|query| query.address_clauses).max();
-    let size = subjects_within_limit(rule, clauses.unwrap_or(0)).div_ceil(rule_count);
+    let size = subjects_within_limit(rule, clauses.unwrap_or(0));
     let filters: Vec<&Value> = queries.iter().map(|query| &query.filter).collect();
     Ok(filters.chunks(size).map(any_of).collect())
 }

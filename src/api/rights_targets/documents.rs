@@ -66,7 +66,7 @@ pub struct IndexErasure {
     pub take_out: Option<String>,
 }
 
-/// An OpenSearch or Elasticsearch target. Erasure runs a delete-by-query, refreshes the index, and verifies that no document matches.
+/// An OpenSearch or Elasticsearch target. Erasure deletes the matching documents, refreshes the index, and verifies that none remains.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(

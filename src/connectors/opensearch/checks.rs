@@ -4,7 +4,7 @@
 //! The check returns findings, each a blocking problem, an omission (personal data that may escape
 //! erasure) or advice.
 //!
-//! Permissions are tested with a query that matches nothing, so the checks never change a document.
+//! Permissions are tested with a write that matches nothing, so the checks never change a document.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +14,7 @@ use super::OpenSearchConnector;
 use super::array_elements::removal_script;
 use super::client::OpenSearchClient;
 use super::indices::ResolvedIndices;
+use super::responses::DocumentVersion;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::connector::rule_error_to_finding;
 use domicile_requests::model::{Finding, Severity};
@@ -64,8 +65,17 @@ async fn check_rule(
         .await?;
     let dry_run = match &rule.take_out {
         None => {
+            let mut names = indices.names.iter();
+            let writable = names.find(|name| !indices.blocked.contains_key(*name));
+            let nonexistent = writable.map(|name| DocumentVersion {
+                index: name.clone(),
+                id: format!("domicile-{:032x}", rand::random::<u128>()),
+                routing: None,
+                seq_no: 0,
+                primary_term: 1,
+            });
             client
-                .delete_by_query(index, &match_none, 1, primary_only)
+                .delete_versions(index, nonexistent.as_slice())
                 .await?
         }
         Some(array) => {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Method, RequestBuilder, Url};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tracing::debug;
 
@@ -14,8 +15,8 @@ use super::error::{parse_response, unexpected_response};
 use super::login::OpenSearchLogin;
 use super::queries::merge_terms;
 use super::responses::{
-    ByQueryResult, OPAQUE_ID_HEADER, ScrollPage, find_task_id, parse_by_query_result, parse_counts,
-    parse_index_names, parse_scroll_page,
+    DocumentVersion, OPAQUE_ID_HEADER, ScrollPage, WriteResult, find_task_id, parse_bulk_result,
+    parse_by_query_result, parse_counts, parse_index_names, parse_scroll_page,
 };
 use crate::login::credentials_error;
 use domicile_api::rights_targets::{TargetLogin, files};
@@ -30,7 +31,7 @@ const EXPAND_ALL_INDICES: &str =
     "expand_wildcards=open,closed,hidden&allow_no_indices=false&ignore_unavailable=false";
 /// The index settings that determine whether an erasure is possible and verifiable.
 const RELEVANT_SETTINGS: &str = "index.uuid,index.blocks.*,index.translog.durability,index.soft_deletes.retention_lease.period,\
-                        index.number_of_shards,index.replication.type,index.mapping.ignore_*,\
+                        index.number_of_shards,index.max_result_window,index.replication.type,index.mapping.ignore_*,\
                         index.mapping.total_fields.ignore_dynamic_beyond_limit,index.store.type,index.frozen,\
                         index.search.throttled,index.xpack.ccr.following_index,index.plugins.replication.follower.*";
 /// How long the server keeps a scroll context between two pages.
@@ -86,6 +87,10 @@ impl OpenSearchClient {
         let request = request.header(OPAQUE_ID_HEADER, opaque_id);
         let request = match body {
             None => request,
+            // The bulk API takes one JSON value per line.
+            Some(Value::String(lines)) => request
+                .header(CONTENT_TYPE, "application/x-ndjson")
+                .body(lines.clone()),
             Some(body) => request
                 .header(CONTENT_TYPE, "application/json")
                 .body(body.to_string()),
@@ -281,11 +286,7 @@ impl OpenSearchClient {
         if let Some(only) = only {
             body["query"] = json!({"bool": {"filter": [only]}});
         }
-        let preference = if primary_only {
-            "&preference=_primary"
-        } else {
-            ""
-        };
+        let preference = shard_preference(primary_only);
         let query = format!(
             "allow_partial_search_results=false&request_cache=false{preference}&{EXPAND_ALL_INDICES}"
         );
@@ -311,19 +312,54 @@ impl OpenSearchClient {
         Ok(json!({"bool": {"filter": [query, {"terms": {"_index": names}}]}}))
     }
 
-    /// Deletes up to `max_docs` matching documents. Documents that are updated concurrently are
-    /// skipped and counted as conflicts.
-    pub async fn delete_by_query(
+    /// Returns the versions of up to `max_docs` matching documents.
+    pub async fn read_versions(
         &self,
         index: &str,
         query: &Value,
         max_docs: u64,
         primary_only: bool,
-    ) -> Result<ByQueryResult, TargetError> {
-        let body = json!({"query": query});
-        let endpoint = "_delete_by_query";
-        self.run_by_query(index, endpoint, &body, max_docs, primary_only)
-            .await
+    ) -> Result<Vec<DocumentVersion>, TargetError> {
+        let body = json!({
+            "query": query,
+            "size": max_docs,
+            "sort": ["_doc"],
+            "_source": false,
+            "seq_no_primary_term": true,
+        });
+        let preference = shard_preference(primary_only);
+        let options =
+            format!("allow_partial_search_results=false{preference}&{EXPAND_ALL_INDICES}");
+        let response = self
+            .index_request(Method::POST, &[index, "_search"], &options, Some(&body))
+            .await?;
+        let hits = response.pointer("/hits/hits");
+        hits.and_then(|hits| Vec::deserialize(hits).ok())
+            .ok_or_else(|| {
+                unexpected_response(index, "it does not list the documents' sequence numbers")
+            })
+    }
+
+    /// Deletes documents of the rule for `index`. Those that have another version by now are skipped
+    /// and counted as conflicts.
+    pub async fn delete_versions(
+        &self,
+        index: &str,
+        versions: &[DocumentVersion],
+    ) -> Result<WriteResult, TargetError> {
+        if versions.is_empty() {
+            return Ok(WriteResult::default());
+        }
+        let actions = versions
+            .iter()
+            .map(|v| json!({"delete": v}).to_string() + "\n");
+        let body = Value::String(actions.collect());
+        let options = "filter_path=error,items.*.status,items.*.error";
+        let reply = self
+            .send(Method::POST, &["_bulk"], options, Some(&body))
+            .await?;
+        let response = parse_response(reply.status, &reply.body, index, &self.login.identity)?;
+        parse_bulk_result(&response, index, &self.login.identity)
     }
 
     /// Runs a script on up to `max_docs` matching documents. Documents that are updated
@@ -335,31 +371,15 @@ impl OpenSearchClient {
         script: &Value,
         max_docs: u64,
         primary_only: bool,
-    ) -> Result<ByQueryResult, TargetError> {
+    ) -> Result<WriteResult, TargetError> {
         let body = json!({"query": query, "script": script});
-        let endpoint = "_update_by_query";
-        self.run_by_query(index, endpoint, &body, max_docs, primary_only)
-            .await
-    }
-
-    async fn run_by_query(
-        &self,
-        index: &str,
-        endpoint: &str,
-        body: &Value,
-        max_docs: u64,
-        primary_only: bool,
-    ) -> Result<ByQueryResult, TargetError> {
         let opaque_id = new_opaque_id();
-        let preference = if primary_only {
-            "&preference=_primary"
-        } else {
-            ""
-        };
-        let options =
-            format!("conflicts=proceed&max_docs={max_docs}{preference}&{EXPAND_ALL_INDICES}");
-        let path = [index, endpoint];
-        let request = self.send_with_id(&opaque_id, Method::POST, &path, &options, Some(body));
+        let preference = shard_preference(primary_only);
+        let options = format!(
+            "conflicts=proceed&max_docs={max_docs}&scroll_size={max_docs}{preference}&{EXPAND_ALL_INDICES}"
+        );
+        let path = [index, "_update_by_query"];
+        let request = self.send_with_id(&opaque_id, Method::POST, &path, &options, Some(&body));
         match request.await {
             Ok(reply) => {
                 parse_by_query_result(reply.status, &reply.body, index, &self.login.identity)
@@ -377,8 +397,8 @@ impl OpenSearchClient {
         }
     }
 
-    /// Cancels a delete or update by query. Returns `None` if the task is not found or the user may
-    /// not cancel it.
+    /// Cancels an update by query. Returns `None` if the task is not found or the user may not cancel
+    /// it.
     async fn cancel_task(&self, opaque_id: &str) -> Option<()> {
         let query = "actions=*/byquery";
         let task_list = self.send(Method::GET, &["_tasks"], query, None).await;
@@ -398,11 +418,7 @@ impl OpenSearchClient {
         max_bytes: usize,
         primary_only: bool,
     ) -> Result<Option<ScrollPage>, TargetError> {
-        let preference = if primary_only {
-            "&preference=_primary"
-        } else {
-            ""
-        };
+        let preference = shard_preference(primary_only);
         let options = format!(
             "scroll={SCROLL_KEEP_ALIVE}&allow_partial_search_results=false{preference}&{EXPAND_ALL_INDICES}"
         );
@@ -464,7 +480,7 @@ fn parse_url(url: &str) -> Result<Url, TargetError> {
     }
     if host.contains(".aoss.") && (host.contains(".amazonaws.com") || host.ends_with(".on.aws")) {
         return Err(credentials_error(
-            "Amazon OpenSearch Serverless is not supported, because it lacks the _delete_by_query, _refresh and scroll APIs; use a \
+            "Amazon OpenSearch Serverless is not supported, because it lacks the _update_by_query, _refresh and scroll APIs; use a \
              managed domain or a Webhook target",
         ));
     }
@@ -476,6 +492,16 @@ fn invalid_url_error() -> TargetError {
         "failed to parse the OpenSearch URL: expected https://USER:PASSWORD@HOST:9200, with special characters in the password \
          percent-encoded",
     )
+}
+
+/// Sends every search to the same copy of a shard. Copies refresh independently, so a check could
+/// otherwise see an older version of a document than [`OpenSearchClient::read_versions`] did.
+fn shard_preference(primary_only: bool) -> &'static str {
+    if primary_only {
+        "&preference=_primary"
+    } else {
+        "&preference=domicile"
+    }
 }
 
 fn new_opaque_id() -> String {

@@ -2,28 +2,31 @@
 //! subjects: deletes their documents or, if the rule names an array in `takeOut`, removes their
 //! elements from that array.
 //!
-//! The server stops at the first document that it cannot delete and does not report which query
-//! matched it, so the remaining data subjects are then retried individually. A data subject counts
-//! as erased only when a search no longer finds their documents.
+//! An application can make a document held or shared at any time. Each attempt therefore reads the
+//! documents' versions, then checks the documents, and writes only to those versions.
+//!
+//! The server does not report which query matched a document that it cannot erase, so the remaining
+//! data subjects are then retried individually. A data subject counts as erased only when a search
+//! no longer finds their documents.
 
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::array_elements::{ElementCondition, removal_script};
 use super::client::OpenSearchClient;
 use super::indices::ResolvedIndices;
-use super::queries::{SubjectQuery, any_of, merge_terms, subjects_per_query};
-use super::responses::ByQueryResult;
+use super::queries::{
+    SubjectQuery, VERSIONS_PER_QUERY, any_of, merge_terms, restrict_to_versions, subjects_per_query,
+};
+use super::responses::{DocumentVersion, WriteResult};
 use super::shared_arrays::SharedArrayGuard;
 use crate::collateral_loss::CollateralLoss;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::connector::ConnectorLimits;
-use domicile_erasure::guards::ErasureGuards;
+use domicile_erasure::guards::{ErasureGuards, held_data_error};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
-/// Keeps each request within the response timeout.
-const MAX_DOCS_PER_REQUEST: u64 = 10_000;
 /// Consecutive attempts without progress after which the erasure fails.
 const MAX_STALLED_ATTEMPTS: u32 = 3;
 /// Delay per stalled attempt before retrying documents that were updated concurrently.
@@ -46,7 +49,14 @@ pub struct RuleEraser<'a> {
     pub limits: &'a ConnectorLimits,
     pub guards: ErasureGuards<'a>,
     /// Queries for the documents that legal holds protect.
-    pub excluded: &'a [Value],
+    pub held: Vec<Value>,
+}
+
+/// The result of one attempt for a group of data subjects.
+enum Attempt {
+    Written(WriteResult),
+    /// Nothing was written, because the data subjects at these positions failed the check.
+    Refused(Vec<(usize, TargetError)>),
 }
 
 impl RuleEraser<'_> {
@@ -68,43 +78,96 @@ impl RuleEraser<'_> {
         request.await
     }
 
-    /// Sends one delete or update by query for these data subjects. It covers at most
-    /// `MAX_DOCS_PER_REQUEST` documents, and only some indices of a large pattern.
-    async fn erase_group(
+    /// Returns for each query the number of its documents, or an error if one of them is held or
+    /// shared.
+    pub async fn check(
         &self,
-        group: &[PendingSubject<'_>],
-    ) -> Result<ByQueryResult, TargetError> {
-        let queries: Vec<&Value> = group.iter().map(|subject| &subject.query.filter).collect();
-        let max_docs = group
-            .iter()
-            .map(|subject| subject.count)
-            .sum::<u64>()
-            .min(MAX_DOCS_PER_REQUEST);
+        queries: &[&SubjectQuery],
+    ) -> Result<Vec<Result<u64, TargetError>>, TargetError> {
+        let guard = SharedArrayGuard {
+            client: self.client,
+            rule: self.rule,
+            indices: self.indices,
+            guards: self.guards,
+            loss: CollateralLoss::Documents,
+        };
+        let mut results = guard.count(queries).await?;
         let (index, primary_only) = (&self.rule.index, self.indices.segment_replication);
-        let mut query = any_of(&queries);
-        if !self.excluded.is_empty() {
-            query = json!({"bool": {"filter": [query], "must_not": self.excluded}});
+        let filters = Vec::from_iter(queries.iter().map(|query| &query.filter));
+        for held in &self.held {
+            let counts = self.client.count(index, &filters, Some(held), primary_only);
+            for (result, count) in results.iter_mut().zip(counts.await?) {
+                if count > 0 {
+                    *result = Err(held_data_error(&format!("documents of {index}")));
+                }
+            }
         }
-        if let Some(max_indices) = self.indices.indices_per_scroll {
-            query = self
-                .client
-                .restrict_to_matching_indices(index, &query, max_indices, primary_only)
-                .await?;
-        }
-        if let Some(array) = &self.rule.take_out {
-            let conditions = group
-                .iter()
-                .map(|subject| subject.query.element_conditions.as_slice());
-            let script = removal_script(array, &conditions.collect::<Vec<&[ElementCondition]>>());
-            let update =
-                self.client
-                    .update_by_query(index, &query, &script, max_docs, primary_only);
-            return update.await;
-        }
-        let deletion = self
+        Ok(results)
+    }
+
+    /// Checks and erases as many documents of these data subjects as one search returns.
+    async fn erase_group(&self, group: &[PendingSubject<'_>]) -> Result<Attempt, TargetError> {
+        let (index, primary_only) = (&self.rule.index, self.indices.segment_replication);
+        let queries = Vec::from_iter(group.iter().map(|subject| subject.query));
+        let union = SubjectQuery {
+            filter: any_of(&Vec::from_iter(queries.iter().map(|query| &query.filter))),
+            ..SubjectQuery::default()
+        };
+        let count: u64 = group.iter().map(|subject| subject.count).sum();
+        let max_docs = count.min(self.indices.max_hits);
+        let versions = self
             .client
-            .delete_by_query(index, &query, max_docs, primary_only);
-        deletion.await
+            .read_versions(index, &union.filter, max_docs, primary_only)
+            .await?;
+        // Checking the union is cheaper and stricter, because it has no values of its own.
+        if self.check(&[&union]).await?.iter().any(Result::is_err) {
+            let results = group.iter().zip(self.check(&queries).await?);
+            let refusals = Vec::from_iter(
+                results.filter_map(|(subject, result)| Some((subject.position, result.err()?))),
+            );
+            if !refusals.is_empty() {
+                return Ok(Attempt::Refused(refusals));
+            }
+        }
+        let result = if let Some(array) = &self.rule.take_out {
+            let conditions = queries
+                .iter()
+                .map(|query| query.element_conditions.as_slice());
+            let script = removal_script(array, &conditions.collect::<Vec<&[ElementCondition]>>());
+            self.update_versions(&union.filter, &script, &versions)
+                .await?
+        } else {
+            self.client.delete_versions(index, &versions).await?
+        };
+        Ok(Attempt::Written(result))
+    }
+
+    /// Runs a script on these versions, in only some indices of a large pattern. Unlike a bulk
+    /// update, an update by query runs the ingest pipelines, which may derive fields from the array.
+    async fn update_versions(
+        &self,
+        filter: &Value,
+        script: &Value,
+        versions: &[DocumentVersion],
+    ) -> Result<WriteResult, TargetError> {
+        let (index, primary_only) = (&self.rule.index, self.indices.segment_replication);
+        let mut total = WriteResult::default();
+        for chunk in versions.chunks(VERSIONS_PER_QUERY) {
+            let mut query = restrict_to_versions(filter, chunk);
+            if let Some(max_indices) = self.indices.indices_per_scroll {
+                query = self
+                    .client
+                    .restrict_to_matching_indices(index, &query, max_indices, primary_only)
+                    .await?;
+            }
+            let result = self
+                .client
+                .update_by_query(index, &query, script, chunk.len() as u64, primary_only)
+                .await?;
+            total.conflicts += result.conflicts;
+            total.failure = total.failure.or(result.failure);
+        }
+        Ok(total)
     }
 
     /// Erases the documents of these data subjects. Returns the batch position and failure of each
@@ -149,7 +212,13 @@ impl RuleEraser<'_> {
                 if individually && started_at.elapsed() > self.limits.bisection {
                     break;
                 }
-                let result = self.erase_group(group).await?;
+                let result = match self.erase_group(group).await? {
+                    Attempt::Written(result) => result,
+                    Attempt::Refused(refusals) => {
+                        abandoned.extend(refusals);
+                        continue;
+                    }
+                };
                 conflicts += result.conflicts;
                 if let Some(failure) = result.failure {
                     if let [subject] = group {
@@ -193,34 +262,7 @@ impl RuleEraser<'_> {
             }
             individually |= last_failure.is_some();
             tokio::time::sleep(RETRY_BACKOFF * stalled_attempts).await;
-            failed.extend(self.remove_sharing(&mut pending).await?);
         }
-        Ok(failed)
-    }
-
-    /// Removes the data subjects who now share a document, and returns their failures. The remaining documents
-    /// can be newer than the check before the first attempt.
-    async fn remove_sharing(
-        &self,
-        pending: &mut Vec<PendingSubject<'_>>,
-    ) -> Result<Vec<(usize, TargetError)>, TargetError> {
-        let guard = SharedArrayGuard {
-            client: self.client,
-            rule: self.rule,
-            indices: self.indices,
-            guards: self.guards,
-            loss: CollateralLoss::Documents,
-        };
-        let queries = Vec::from_iter(pending.iter().map(|subject| subject.query));
-        let mut counts = guard.count(&queries).await?.into_iter();
-        let mut failed = Vec::new();
-        pending.retain(|subject| match counts.next() {
-            Some(Err(refusal)) => {
-                failed.push((subject.position, refusal));
-                false
-            }
-            _ => true,
-        });
         Ok(failed)
     }
 

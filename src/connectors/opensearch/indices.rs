@@ -15,9 +15,13 @@ use crate::shared_documents::relative_path;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
-/// A scroll, which deletions also use, takes one of a node's 500 contexts per shard. Above this
+/// A scroll, which updates also use, takes one of a node's 500 contexts per shard. Above this
 /// number of shards, the server skips those that cannot match (`pre_filter_shard_size`).
 const MAX_SHARDS_PER_SCROLL: usize = 128;
+
+/// The servers' default for `index.max_result_window`. It also keeps a deletion within the response
+/// timeout.
+const MAX_HITS: u64 = 10_000;
 
 /// The combined settings and mappings of the indices that a rule covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,8 +42,10 @@ pub struct ResolvedIndices {
     pub retention_lease_days: u32,
     /// Whether an index stores new fields without indexing them once it reaches its field limit.
     pub ignores_excess_fields: bool,
-    /// How many indices one deletion may span, if they have too many shards in total.
+    /// How many indices one scroll may span, if they have too many shards in total.
     pub indices_per_scroll: Option<usize>,
+    /// How many documents one search may return.
+    pub max_hits: u64,
 }
 
 /// Returns the fields that a rule matches on.
@@ -86,6 +92,7 @@ impl ResolvedIndices {
             retention_lease_days: 0,
             ignores_excess_fields: false,
             indices_per_scroll: limit_indices_per_scroll(&indices),
+            max_hits: MAX_HITS,
         };
         for (index, settings) in &indices {
             let setting = |key: &str| settings.get(key).and_then(Value::as_str);
@@ -112,6 +119,8 @@ impl ResolvedIndices {
             resolved.ignores_excess_fields |=
                 is_set("index.mapping.total_fields.ignore_dynamic_beyond_limit");
             resolved.segment_replication |= setting("index.replication.type") == Some("SEGMENT");
+            let window = setting("index.max_result_window").and_then(|n| n.parse().ok());
+            resolved.max_hits = resolved.max_hits.min(window.unwrap_or(MAX_HITS));
             let durability = setting("index.translog.durability");
             resolved.async_translog |= durability.is_some_and(|d| d.eq_ignore_ascii_case("async"));
             let retention_days =

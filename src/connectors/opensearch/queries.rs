@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::array_elements::ElementCondition;
 use super::mappings::{FieldKind, FieldMapping};
+use super::responses::DocumentVersion;
 use crate::shared_documents::relative_path;
 use crate::templates::spellings;
 use domicile_api::rights_targets::IndexErasure;
@@ -23,11 +24,13 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Half of the servers' default limit on clauses per query.
 const MAX_CLAUSES: usize = 512;
+/// Each version takes three clauses, in the half that the data subjects' filters leave.
+pub const VERSIONS_PER_QUERY: usize = MAX_CLAUSES / 3 - 1;
 /// Well below the servers' default for `index.max_terms_count`.
 const MAX_MERGED_TERMS: usize = 4096;
 
 /// The query of one rule for one data subject.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct SubjectQuery {
     /// Matches the data subject's documents.
     pub filter: Value,
@@ -258,6 +261,20 @@ pub fn any_of(queries: &[&Value]) -> Value {
     }
     merge_terms(queries)
         .unwrap_or_else(|| json!({"bool": {"should": queries, "minimum_should_match": 1}}))
+}
+
+/// Restricts `query` to these versions. A sequence number is unique only within a shard, so each
+/// needs its own clause.
+#[must_use]
+pub fn restrict_to_versions(query: &Value, versions: &[DocumentVersion]) -> Value {
+    let clauses = Vec::from_iter(versions.iter().map(|version| {
+        json!({"bool": {"filter": [
+            {"term": {"_index": version.index}},
+            {"term": {"_id": version.id}},
+            {"term": {"_seq_no": version.seq_no}},
+        ]}})
+    }));
+    json!({"bool": {"filter": [query, any_of(&Vec::from_iter(&clauses))]}})
 }
 
 /// Returns the union as one `terms` query, if every query tests only the same field. The server evaluates that many times faster than

@@ -4,7 +4,7 @@
 //! response is an error, never an empty result.
 
 use reqwest::StatusCode;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
@@ -14,9 +14,9 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 /// Identifies a request in the server's task list and in the response.
 pub const OPAQUE_ID_HEADER: &str = "X-Opaque-Id";
 
-/// The result of a delete or update by query.
-#[derive(Debug, PartialEq, Eq)]
-pub struct ByQueryResult {
+/// The result of a bulk deletion or an update by query.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct WriteResult {
     /// Number of documents that were skipped because they changed after the search.
     pub conflicts: u64,
     /// The first other failure that left documents in place.
@@ -44,6 +44,26 @@ pub struct Document {
     /// The original JSON. `None` if `_source` is disabled.
     #[serde(rename = "_source")]
     pub source: Option<Box<RawValue>>,
+}
+
+/// One version of a document. Every write to the document gives it a new sequence number.
+///
+/// It is read from a search hit, and written as the parameters of a bulk action.
+#[derive(Deserialize, Serialize)]
+pub struct DocumentVersion {
+    #[serde(rename = "_index")]
+    pub index: String,
+    #[serde(rename = "_id")]
+    pub id: String,
+    #[serde(
+        rename(deserialize = "_routing"),
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub routing: Option<String>,
+    #[serde(rename(deserialize = "_seq_no", serialize = "if_seq_no"))]
+    pub seq_no: u64,
+    #[serde(rename(deserialize = "_primary_term", serialize = "if_primary_term"))]
+    pub primary_term: u64,
 }
 
 #[derive(Deserialize)]
@@ -162,14 +182,51 @@ fn ensure_complete(response: &Value, index: &str) -> Result<(), TargetError> {
     Ok(())
 }
 
-/// Parses the response to a delete or update by query. If some documents failed, the HTTP status is
+/// Parses the response to a bulk deletion.
+pub fn parse_bulk_result(
+    response: &Value,
+    index: &str,
+    identity: &str,
+) -> Result<WriteResult, TargetError> {
+    let items = response.get("items").and_then(Value::as_array);
+    let items = items.ok_or_else(|| {
+        unexpected_response(index, "it does not report the result of the deletion")
+            .mark_maybe_applied()
+    })?;
+    let (mut conflicts, mut failure) = (0, None);
+    for item in items.iter().filter_map(|item| item.get("delete")) {
+        let Some(error) = item.get("error") else {
+            continue;
+        };
+        match failure_status(item) {
+            StatusCode::CONFLICT => conflicts += 1,
+            // The index was deleted after the search.
+            StatusCode::NOT_FOUND => {}
+            // Only the configuration check omits the routing.
+            _ if error["type"] == "routing_missing_exception" => {}
+            status => {
+                failure.get_or_insert_with(|| classify_error(status, Some(error), index, identity));
+            }
+        }
+    }
+    Ok(WriteResult { conflicts, failure })
+}
+
+/// Returns the HTTP status with which the write of one document failed.
+fn failure_status(failure: &Value) -> StatusCode {
+    let status = failure.get("status").and_then(Value::as_u64);
+    let status = status.and_then(|s| StatusCode::from_u16(u16::try_from(s).ok()?).ok());
+    status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+}
+
+/// Parses the response to an update by query. If some documents failed, the HTTP status is
 /// that of the first failure.
 pub fn parse_by_query_result(
     status: StatusCode,
     body: &[u8],
     index: &str,
     identity: &str,
-) -> Result<ByQueryResult, TargetError> {
+) -> Result<WriteResult, TargetError> {
     let response: Option<Value> = serde_json::from_slice(body).ok();
     let failures = response
         .as_ref()
@@ -178,7 +235,7 @@ pub fn parse_by_query_result(
         return match parse_response(status, body, index, identity) {
             Ok(_) => Err(unexpected_response(
                 index,
-                "it does not report the result of the delete or update by query",
+                "it does not report the result of the update by query",
             )
             .mark_maybe_applied()),
             Err(failure) => Err(failure),
@@ -188,30 +245,22 @@ pub fn parse_by_query_result(
     let Some(conflicts) = conflicts else {
         return Err(unexpected_response(
             index,
-            "it does not report the result of the delete or update by query",
+            "it does not report the result of the update by query",
         )
         .mark_maybe_applied());
     };
     let failure = failures.first().map(|first| {
-        let status = first.get("status").and_then(Value::as_u64);
-        let status = status.and_then(|s| StatusCode::from_u16(u16::try_from(s).ok()?).ok());
         let cause = first.get("cause").or_else(|| first.get("reason"));
-        classify_error(
-            status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
-            cause,
-            index,
-            identity,
-        )
+        classify_error(failure_status(first), cause, index, identity)
     });
     let is_canceled =
         response.get("canceled").is_some() || response.get("timed_out") == Some(&json!(true));
     let aborted = is_canceled.then(|| {
-        let message = format!(
-            "the delete or update by query on index {index} was canceled or timed out on the server"
-        );
+        let message =
+            format!("the update by query on index {index} was canceled or timed out on the server");
         TargetError::new(FailureReason::Timeout, message)
     });
-    Ok(ByQueryResult {
+    Ok(WriteResult {
         conflicts,
         failure: failure.or(aborted),
     })

@@ -15,11 +15,12 @@ use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use domicile::requests::evidence::Evidence;
 use domicile::requests::model::Identifiers;
 use domicile::requests::workflow_file::{System, Target};
+use futures::future::BoxFuture;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
@@ -241,12 +242,16 @@ impl OpenSearchServer {
     }
 }
 
+/// Runs while the proxy holds back a request.
+type Interception = BoxFuture<'static, ()>;
+
 /// The state of the proxy that enforces basic authentication.
 struct AuthProxy {
     /// The `Authorization` value that the first request of a connection must contain.
     authorization: String,
     /// Whether to reject requests with status 429.
     busy: bool,
+    before_write: Option<Interception>,
     /// One task for each client connection.
     connections: JoinSet<()>,
 }
@@ -280,12 +285,31 @@ async fn proxy_connection(mut client: TcpStream, upstream: String, proxy: Arc<Mu
         let response =
             format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
         let _ = client.write_all(response.as_bytes()).await;
-    } else if let Ok(mut stream) = TcpStream::connect((upstream, PORT)).await
-        && stream.write_all(&head).await.is_ok()
-    {
+    } else if let Ok(mut stream) = TcpStream::connect((upstream, PORT)).await {
         // The last part of a long message would otherwise wait 40 ms for a delayed acknowledgment.
         let _ = (client.set_nodelay(true), stream.set_nodelay(true));
-        let _ = copy_bidirectional(&mut client, &mut stream).await;
+        let (mut from_client, mut to_client) = client.split();
+        let (mut from_server, mut to_server) = stream.split();
+        let requests = async {
+            let mut chunk = head;
+            while !chunk.is_empty() {
+                let line = String::from_utf8_lossy(&chunk[..chunk.len().min(100)]);
+                let is_write = line.contains("/_bulk?") || line.contains("_by_query?");
+                let interception = proxy.lock().unwrap().before_write.take_if(|_| is_write);
+                if let Some(interception) = interception {
+                    interception.await;
+                }
+                to_server.write_all(&chunk).await?;
+                chunk.clear();
+                chunk.reserve(1 << 16);
+                from_client.read_buf(&mut chunk).await?;
+            }
+            std::io::Result::Ok(())
+        };
+        tokio::select! {
+            _ = requests => {}
+            _ = copy(&mut from_server, &mut to_client) => {}
+        }
     }
 }
 
@@ -302,6 +326,15 @@ impl OpenSearchFixture {
         let mut proxy = self.proxy.lock().unwrap();
         change(&mut proxy);
         proxy.connections.abort_all();
+    }
+
+    /// Stores a document at `path` when a connector has sent its next write, before the server
+    /// receives that write.
+    pub fn put_before_next_write(&self, path: String, document: Value) {
+        let server = self.server.clone();
+        self.proxy.lock().unwrap().before_write = Some(Box::pin(async move {
+            server.request("PUT", &path, &document).await;
+        }));
     }
 
     /// Sets the index block `setting` on all of the fixture's indices, or removes it if `blocked`
@@ -363,6 +396,7 @@ impl TargetFixture for OpenSearchFixture {
         let proxy_state = Arc::new(Mutex::new(AuthProxy {
             authorization: BASIC_AUTH_HEADER.into(),
             busy: false,
+            before_write: None,
             connections: JoinSet::new(),
         }));
         let listener = TcpListener::bind((proxy_address.as_str(), PORT))

@@ -346,3 +346,58 @@ async fn detects_shared_array_with_any_mapping() {
         assert_eq!(results[1].as_ref().unwrap().found(), Some(true), "{index}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: OpenSearch is a large program that `make setup` doesn't install"]
+async fn document_that_becomes_held_or_shared_after_the_check_remains() {
+    let fixture = OpenSearchFixture::new().await;
+    // More holds than fit into one query.
+    let others = (0..300).flat_map(|n| batch_with_email(&format!("{n}@x.y")));
+    let held = Vec::from_iter(others.chain(batch_with_email(BOB)));
+    let guards = ErasureGuards {
+        held: &held,
+        ..ErasureGuards::default()
+    };
+    let ada = batch_with_email(ADA);
+    let subjects = as_subjects(&ada);
+    let changes = [
+        (
+            json!({"from": {"id": ADA}, "to": BOB}),
+            Some(FailureReason::LegalHold),
+        ),
+        (
+            json!({"from": {"id": [ADA, "c@x.y"]}}),
+            Some(FailureReason::Refused),
+        ),
+        (json!({"from": {"id": ADA}, "to": "c@x.y"}), None),
+    ];
+    for (kind, take_out) in [("delete", None), ("update", Some("from"))] {
+        for (number, (changed, reason)) in changes.iter().enumerate() {
+            let index = format!("{kind}-{number}");
+            // More documents than one search returns, or one update covers.
+            let settings = json!({"settings": {"number_of_shards": 2, "max_result_window": 200}});
+            let (server, own) = (&fixture.server, json!({"from": {"id": ADA}, "to": "d@x.y"}));
+            server.request("PUT", &format!("/{index}"), &settings).await;
+            let path = format!("/{index}/_doc/1");
+            server.request("PUT", &path, &own).await;
+            server
+                .index_documents(&vec![(index.as_str(), own); 250])
+                .await;
+            let mut sender = rule(&index, &[("from.id.keyword", "email")]);
+            sender.take_out = take_out.map(str::to_owned);
+            let rules = [sender, rule(&index, &[("to.keyword", "email")])];
+            let connector = fixture.connector_for_rules(&index, &rules);
+
+            fixture.put_before_next_write(format!("{path}?refresh=true"), changed.clone());
+            let mut results = connector.erase_guarded(&subjects, guards).await.unwrap();
+            let failure = results.remove(0).err();
+            assert_eq!(
+                failure.as_ref().map(|f| f.reason),
+                *reason,
+                "{index}: {failure:?}"
+            );
+            let stored = server.request("GET", &path, &Value::Null).await;
+            assert_eq!(stored["_source"] == *changed, reason.is_some(), "{index}");
+        }
+    }
+}

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 
+use domicile::api::rights_targets::IndexErasure;
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -24,6 +25,7 @@ use crate::subnet::Subnet;
 pub struct RecordedRequest {
     /// The method and URI, such as `POST /orders/_search?…`.
     pub line: String,
+    /// For a bulk request, an array of its lines.
     pub body: Value,
     pub authorization: String,
     /// The `X-Opaque-Id` header, which the response echoes so that the client can match the two.
@@ -47,7 +49,7 @@ pub struct FakeState {
     searchable: BTreeMap<u64, u64>,
     /// The remaining documents of each scroll, by scroll ID.
     scrolls: BTreeMap<String, Vec<Value>>,
-    /// The subject whose documents cannot be deleted. A deletion aborts at this subject.
+    /// The subject whose documents cannot be deleted.
     undeletable: Option<u64>,
     /// How many more deletions fail with version conflicts.
     remaining_conflicts: u32,
@@ -93,13 +95,20 @@ impl FakeOpenSearch {
     }
 
     pub fn connector(&self, limits: ConnectorLimits) -> Box<dyn Connector> {
-        let rules = [rule("orders", &[("id", "customerId")])];
+        self.connector_for_rule(rule("orders", &[("id", "customerId")]), limits)
+    }
+
+    pub fn connector_for_rule(
+        &self,
+        rule: IndexErasure,
+        limits: ConnectorLimits,
+    ) -> Box<dyn Connector> {
         let (no_tls_dir, credentials_dir) = (
             std::path::Path::new("/nonexistent"),
             self.credentials.path(),
         );
         build_connector(
-            &target("search", &rules),
+            &target("search", &[rule]),
             no_tls_dir,
             credentials_dir,
             "x",
@@ -219,7 +228,13 @@ async fn read_request(client: &mut TcpStream, buffer: &mut Vec<u8>) -> Option<Re
             return None;
         }
     }
-    let body = serde_json::from_slice(&buffer[head_end..head_end + length]).unwrap_or_default();
+    let text = std::str::from_utf8(&buffer[head_end..head_end + length]).unwrap();
+    let parse = |json: &str| serde_json::from_str::<Value>(json).unwrap_or_default();
+    let body = if text.ends_with('\n') {
+        text.lines().map(parse).collect()
+    } else {
+        parse(text)
+    };
     buffer.drain(..head_end + length);
     let line = head.lines().next().unwrap();
     Some(RecordedRequest {
@@ -256,8 +271,8 @@ impl FakeState {
                 None => with_opaque_id(self.default_response(request)),
             },
             // Report a successful deletion without deleting anything.
-            Some(InjectedFault::FalseSuccess) if path.ends_with("_delete_by_query") => {
-                let success = json!({"timed_out": false, "version_conflicts": 0, "failures": []});
+            Some(InjectedFault::FalseSuccess) if path.ends_with("_bulk") => {
+                let success = json!({"items": [{"delete": {"status": 200}}]});
                 return with_opaque_id((200, success.to_string()));
             }
             Some(InjectedFault::PartialShards) if path.ends_with("_refresh") => {
@@ -297,6 +312,9 @@ impl FakeState {
             // Only Amazon OpenSearch Service has cold storage.
             _ if path.contains("/_cold/") => return (400, r#"{"error": "no handler"}"#.into()),
             "_search" if query_string.contains("scroll=") => self.start_scroll(&request.body),
+            "_search" if request.body["seq_no_primary_term"] == true => {
+                json!({"hits": {"hits": self.search(&request.body["query"])}})
+            }
             "_search" if request.body.get("aggs").is_none() => json!({"hits": {"hits": []}}),
             "scroll" => {
                 let scroll_id = request.body["scroll_id"].as_str().unwrap_or_default();
@@ -317,15 +335,11 @@ impl FakeState {
                     .collect();
                 json!({"timed_out": false, "_shards": shards, "aggregations": {"people": {"buckets": buckets}}})
             }
-            "_delete_by_query" => return self.delete_by_query(&request.body),
+            "_bulk" => self.delete(request.body.as_array().unwrap()),
             "_tasks" => {
-                // A delayed deletion request has no task yet.
-                let is_deletion =
-                    |recorded: &&RecordedRequest| recorded.line.contains("_delete_by_query");
-                let opaque_id = self
-                    .requests
-                    .iter()
-                    .rfind(is_deletion)
+                let mut requests = self.requests.iter();
+                let opaque_id = requests
+                    .rfind(|recorded| recorded.line.contains("_update_by_query"))
                     .map(|recorded| &recorded.opaque_id);
                 json!({"nodes": {"n": {"tasks": {"n:7": {"headers": {"X-Opaque-Id": opaque_id}}}}}})
             }
@@ -334,10 +348,10 @@ impl FakeState {
         (200, response.to_string())
     }
 
-    /// Opens a scroll over the queried subjects' documents and returns its first page.
-    fn start_scroll(&mut self, body: &Value) -> Value {
+    /// Returns the hits for the queried subjects' documents.
+    fn search(&self, query: &Value) -> Vec<Value> {
         let text = "x".repeat(self.document_length);
-        let keys = queried_subject_ids(&body["query"])
+        let keys = queried_subject_ids(query)
             .into_iter()
             .flat_map(|subject_id| {
                 let count = self.searchable.get(&subject_id).copied().unwrap_or(0);
@@ -345,10 +359,16 @@ impl FakeState {
             });
         let documents = keys.map(|(subject_id, number)| {
             let id = format!("{subject_id}-{number}");
-            json!({"_index": "orders", "_id": id, "_source": {"id": subject_id, "text": text}})
+            json!({"_index": "orders", "_id": id, "_seq_no": number, "_primary_term": 1,
+                   "_source": {"id": subject_id, "text": text}})
         });
+        documents.collect()
+    }
+
+    /// Opens a scroll over the queried subjects' documents and returns its first page.
+    fn start_scroll(&mut self, body: &Value) -> Value {
         let size = usize::try_from(body["size"].as_u64().unwrap()).unwrap();
-        let documents: Vec<Value> = documents.collect();
+        let documents = self.search(&body["query"]);
         let scroll_id = format!("{size}/{}", documents.len());
         self.scrolls.insert(scroll_id.clone(), documents);
         self.next_page(&scroll_id)
@@ -366,29 +386,29 @@ impl FakeState {
                "hits": {"total": {"value": total, "relation": "eq"}, "hits": page}})
     }
 
-    fn delete_by_query(&mut self, body: &Value) -> (u16, String) {
-        let clauses = body.pointer("/query/bool/should").and_then(Value::as_array);
-        let clauses = clauses.map_or(std::slice::from_ref(&body["query"]), Vec::as_slice);
-        let ids: Vec<u64> = clauses.iter().flat_map(queried_subject_ids).collect();
-        let mut response = json!({"timed_out": false, "version_conflicts": 0, "failures": []});
-        if self.remaining_conflicts > 0 {
-            self.remaining_conflicts -= 1;
-            response["version_conflicts"] = json!(ids.len());
-            return (200, response.to_string());
-        }
-        for subject_id in ids {
-            if self.undeletable == Some(subject_id) {
-                let cause =
-                    json!({"type": "security_exception", "reason": format!("no {subject_id}")});
-                response["failures"] = json!([{"id": "1", "status": 403, "cause": cause}]);
-                return (403, response.to_string());
-            }
-            // Delete only the documents that a search sees.
-            let visible = self.searchable.get(&subject_id).copied().unwrap_or(0);
-            let remaining = self.documents.entry(subject_id).or_default();
-            *remaining = remaining.saturating_sub(visible);
+    fn delete(&mut self, actions: &[Value]) -> Value {
+        let is_conflict = self.remaining_conflicts > 0;
+        self.remaining_conflicts = self.remaining_conflicts.saturating_sub(1);
+        let mut items = Vec::new();
+        for action in actions {
+            let id = action["delete"]["_id"].as_str().unwrap();
+            let subject_id = id.split('-').next().unwrap().parse::<u64>().ok();
+            let remaining = subject_id.and_then(|id| self.documents.get_mut(&id));
+            let result = match remaining.filter(|n| **n > 0 && !is_conflict) {
+                None => {
+                    json!({"status": 409, "error": {"type": "version_conflict_engine_exception"}})
+                }
+                Some(_) if self.undeletable == subject_id => {
+                    json!({"status": 403, "error": {"type": "security_exception", "reason": format!("no {id}")}})
+                }
+                Some(remaining) => {
+                    *remaining -= 1;
+                    json!({"status": 200})
+                }
+            };
+            items.push(json!({"delete": result}));
         }
         self.documents.retain(|_, remaining| *remaining > 0);
-        (200, response.to_string())
+        json!({"items": items})
     }
 }

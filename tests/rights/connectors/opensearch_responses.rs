@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use domicile::connectors::{ConnectorLimits, FailureReason, Presence};
-use domicile::erasure::guards::ErasureGuards;
 use domicile::requests::model::{Identifiers, Severity};
 use serde_json::json;
 
+use super::opensearch::rule;
 use super::opensearch_fake::{FakeOpenSearch, ResponseOverride};
 use super::suite::{
     ExportItem, TEST_LIMITS, as_subjects, assert_absent, assert_finishes, erase, erase_ok,
@@ -46,19 +46,23 @@ async fn erasure_counts_deletes_and_recounts_documents() {
     let requests = fake.take_requests();
     for request in &requests {
         assert_eq!(request.authorization, "Basic d29ya2VyOnBAc3M=");
-        assert!(request.line.contains(" /below/orders/"), "{}", request.line);
+        let paths = [" /below/orders/", " /below/_bulk?"];
+        assert!(
+            paths.iter().any(|path| request.line.contains(path)),
+            "{}",
+            request.line
+        );
         assert!(!request.line.contains("7301994"), "{}", request.line);
     }
-    // Documents with a single value need no search for shared arrays besides the two counts.
+    // Documents with a single value need no search besides the two counts, the versions and their
+    // check.
     let searches = requests.iter().filter(|r| r.line.contains("/_search"));
-    assert_eq!(searches.count(), 2);
-    let deletion = requests
-        .iter()
-        .find(|a| a.line.contains("_delete_by_query"));
-    let deletion = deletion.unwrap();
-    // The deletion is limited to the counted documents, and omits subjects who had none.
-    assert!(deletion.line.contains("max_docs=2&"), "{}", deletion.line);
-    assert!(!deletion.body.to_string().contains("7301994009"));
+    assert_eq!(searches.count(), 4);
+    let deletion = requests.iter().find(|r| r.line.contains("_bulk"));
+    let versions = ["7301994001-0", "7301994002-0"].map(|id| {
+        json!({"delete": {"_index": "orders", "_id": id, "if_seq_no": 0, "if_primary_term": 1}})
+    });
+    assert_eq!(deletion.unwrap().body, json!(versions));
     assert_absent(&*connector, &subjects, &evidence).await;
     assert_eq!(
         take_request_paths(&fake),
@@ -92,7 +96,6 @@ async fn retries_version_conflicts_then_fails() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undeletable_subject_does_not_block_batch() {
     let fake = FakeOpenSearch::start(&(1..=400).collect::<Vec<_>>()).await;
-    // The server aborts the deletion at this subject, leaving most of the batch undone.
     fake.make_undeletable(5);
     let subjects: Vec<Identifiers> = (1..=400).map(subject_with_id).collect();
     let results = erase(&*fake.connector(TEST_LIMITS), &subjects)
@@ -158,17 +161,20 @@ async fn maps_unexpected_responses_to_failure_reasons() {
 }
 
 #[tokio::test]
-async fn cancels_deletion_task_after_timeout() {
+async fn cancels_update_task_after_timeout() {
     let fake = FakeOpenSearch::start(&[1]).await;
     fake.override_responses(|request| {
         request
             .line
-            .contains("_delete_by_query")
+            .contains("_update_by_query")
             .then(|| (0, String::new()))
     });
-    let (connector, subjects) = (fake.connector(TEST_LIMITS), [subject_with_id(1)]);
-    let is_deleting = async || fake.has_received("_delete_by_query");
-    let failure = expire_response_timeout(erase(&*connector, &subjects), is_deleting)
+    let mut take_out = rule("orders", &[("id", "customerId")]);
+    take_out.take_out = Some("id".into());
+    let connector = fake.connector_for_rule(take_out, TEST_LIMITS);
+    let subjects = [subject_with_id(1)];
+    let is_updating = async || fake.has_received("_update_by_query");
+    let failure = expire_response_timeout(erase(&*connector, &subjects), is_updating)
         .await
         .unwrap_err();
     assert_eq!(
@@ -233,7 +239,7 @@ async fn skips_deletion_in_read_only_index() {
     assert!(
         !take_request_paths(&fake)
             .iter()
-            .any(|path| path.contains("_delete_by_query"))
+            .any(|path| path.contains("_bulk"))
     );
     let findings = connector.check().await.unwrap();
     let severities: Vec<Severity> = findings.iter().map(|f| f.severity).collect();
@@ -251,10 +257,7 @@ async fn check_reports_missing_permissions() {
     assert_eq!(connector.check().await.unwrap().len(), 1);
     fake.override_responses(|request| {
         let error = r#"{"error": {"type": "security_exception"}, "status": 403}"#;
-        request
-            .line
-            .contains("_delete_by_query")
-            .then(|| (403, error.into()))
+        request.line.contains("_bulk").then(|| (403, error.into()))
     });
     let findings = connector.check().await.unwrap();
     assert_eq!(findings[0].severity, Severity::Blocking);
@@ -315,33 +318,4 @@ async fn export_fails_if_scroll_ends_early() {
         .0
         .unwrap_err();
     assert_eq!(failure.reason, FailureReason::Protocol);
-}
-
-#[tokio::test]
-async fn deletion_excludes_held_documents_that_the_check_did_not_see() {
-    let fake = FakeOpenSearch::start(&[2]).await;
-    fake.override_responses(|request| {
-        let is_check = request.body.get("aggs").is_some() && request.body.get("query").is_some();
-        let nothing = json!({
-            "timed_out": false, "_shards": {"total": 2, "successful": 2, "failed": 0},
-            "aggregations": {"people": {"buckets": [{"doc_count": 0}]}},
-        });
-        is_check.then(|| (200, nothing.to_string()))
-    });
-    let guards = ErasureGuards {
-        held: &[subject_with_id(1)],
-        ..ErasureGuards::default()
-    };
-    let (connector, people) = (fake.connector(TEST_LIMITS), [subject_with_id(2)]);
-    let subjects = as_subjects(&people);
-    // The fake deletes nothing by such a query, as a server does if the document is held by then.
-    let results = connector.erase_guarded(&subjects, guards).await.unwrap();
-    assert!(results[0].is_err());
-    let mut deletions = fake.take_requests();
-    deletions.retain(|request| request.line.contains("_delete_by_query"));
-    let excluded = &deletions[0].body["query"]["bool"]["must_not"];
-    assert_eq!(
-        excluded,
-        &json!([{"bool": {"filter": [{"terms": {"id": [1]}}]}}])
-    );
 }

@@ -40,6 +40,7 @@ fn omission_names_are_stable() {
         retention_lease_days: 1,
         ignores_excess_fields: false,
         indices_per_scroll: None,
+        max_hits: 10_000,
     };
     let finding = index_findings(&indices, "*").remove(0);
     assert_eq!(finding.name(), "*.id");

@@ -52,7 +52,7 @@ fn rejects_incomplete_search_response() {
     assert_eq!(early, Err(FailureReason::Timeout));
 }
 
-fn parse_result(status: u16, response: &Value) -> Result<ByQueryResult, TargetError> {
+fn parse_result(status: u16, response: &Value) -> Result<WriteResult, TargetError> {
     let status = StatusCode::from_u16(status).unwrap();
     parse_by_query_result(status, response.to_string().as_bytes(), "orders", "user")
 }
@@ -61,7 +61,7 @@ fn parse_result(status: u16, response: &Value) -> Result<ByQueryResult, TargetEr
 fn by_query_result_reports_conflicts_and_failures() {
     let complete =
         json!({"timed_out": false, "deleted": 3, "version_conflicts": 0, "failures": []});
-    let success = ByQueryResult {
+    let success = WriteResult {
         conflicts: 0,
         failure: None,
     };
