@@ -33,6 +33,18 @@ struct DependentRule {
     sources: BTreeSet<Source>,
 }
 
+impl DependentRule {
+    /// Returns whether a step has applied the rule without finding it late. It may have used recorded
+    /// keys, which no other step has.
+    fn was_in_time(&self, step: &Evidence) -> bool {
+        let last = step.erasures().unwrap_or_default().pop();
+        let confirmed = last.filter(|erasure| !erasure.has(FactKind::ResponseLost));
+        let digests = confirmed.and_then(|erasure| erasure.rule_digests());
+        digests.is_some_and(|digests| digests.contains(&self.digest))
+            && !step.late_rules().unwrap_or_default().contains(&self.table)
+    }
+}
+
 /// The rows of a table, or one of their columns.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Source {
@@ -81,18 +93,37 @@ impl RuleDependencies {
         }
     }
 
-    /// Adds the tables with late rules to the evidence of a step's earlier attempts. `identifiers`
-    /// include the recorded keys, which an attempt that `only_probes` does not use.
+    /// Adds the tables with late rules to the evidence of a step's earlier attempts, which includes
+    /// the steps under former names of the target. `identifiers` include the recorded keys, which an
+    /// attempt that `only_probes` does not use.
     pub fn record_late_rules(
         &self,
         prior: &mut Evidence,
         identifiers: &Identifiers,
         only_probes: bool,
     ) {
-        let Some(erasures) = prior.erasures().filter(|_| !self.digests.is_empty()) else {
+        if self.digests.is_empty() {
             return;
-        };
-        let mut late: BTreeSet<&String> = BTreeSet::new();
+        }
+        let mut late = self.find_late_rules(prior, identifiers, only_probes);
+        for former in prior.former_steps().unwrap_or_default() {
+            let rules = self.find_late_rules(&former, &Identifiers::default(), false);
+            late.extend(rules.into_iter().filter(|rule| !rule.was_in_time(&former)));
+        }
+        let tables = BTreeSet::from_iter(late.into_iter().map(|rule| &rule.table));
+        prior.remove(FactKind::FormerSteps);
+        prior.remove(FactKind::LateRules);
+        prior.record_names(Fact::LateRules, tables);
+    }
+
+    fn find_late_rules(
+        &self,
+        step: &Evidence,
+        identifiers: &Identifiers,
+        only_probes: bool,
+    ) -> Vec<&DependentRule> {
+        let erasures = step.erasures().unwrap_or_default();
+        let mut late = Vec::new();
         // Earlier releases recorded no rules with a lost response, and its retry counts no rows.
         let has_counts = erasures
             .first()
@@ -121,11 +152,9 @@ impl RuleDependencies {
                     && !source.key_name.as_ref().is_some_and(is_recorded)
             };
             let rules = self.dependent_rules.iter();
-            let rules = rules.filter(|rule| !is_applied(rule) && rule.sources.iter().any(is_lost));
-            late.extend(rules.map(|rule| &rule.table));
+            late.extend(rules.filter(|rule| !is_applied(rule) && rule.sources.iter().any(is_lost)));
         }
-        prior.remove(FactKind::LateRules);
-        prior.record_names(Fact::LateRules, late);
+        late
     }
 }
 

@@ -2,8 +2,11 @@
 
 -- Returns whether two targets, current or removed, lead to the same system.
 CREATE OR REPLACE FUNCTION ledger.is_same_system(one text, other text) RETURNS boolean
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
-    SELECT one = other OR EXISTS (SELECT FROM ledger.target_system a JOIN ledger.target_system b USING (identity) WHERE (a.target, b.target) = (one, other))
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    -- Claims call this function, and only PL/pgSQL keeps the plan.
+    RETURN one = other OR EXISTS (SELECT FROM ledger.target_system a JOIN ledger.target_system b USING (identity) WHERE (a.target, b.target) = (one, other));
+END
 $$;
 
 -- Moves the findings of removed targets to a target for the same system, so that a rename resolves none. Until there is

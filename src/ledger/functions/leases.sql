@@ -2,7 +2,8 @@
 
 -- Leases up to `max_rows` steps of one operation at a target for `seconds`, earliest deadline first, and returns them
 -- with their encrypted requests. `until` is the end of the lease, and `erasure` the evidence of earlier attempts.
--- `digest` identifies the worker's rules, and `rule_set` has the digests of each SQL erasure rule and of what it changes.
+-- `digest` identifies the worker's rules, and `rule_set` has the digests of each erasure rule and of what it changes.
+-- With a `rule_set`, `erasure` also has the request's ledger.former_steps.
 -- `region` must be one of the queue's or, after a move, one of the target's.
 --
 -- The commit does not wait for the quorum, so after a failover another worker may get the same step. Its random lease
@@ -24,6 +25,7 @@ DECLARE
     current_timeline integer := ledger.timeline();
     received_before timestamptz;
     id_before uuid;
+    former jsonb;
 BEGIN
     PERFORM set_config('synchronous_commit', 'local', true);
     SELECT array_agg(q.id) INTO queues FROM ledger.queue q
@@ -87,6 +89,9 @@ BEGIN
     IF claimed_operation <> 'resolve' AND EXISTS (SELECT FROM ledger.target t WHERE 'resolve' = ANY (t.operations)) THEN
         picked := ledger.repeat_stale_lookups(picked, target_name);
     END IF;
+    IF rule_set IS NOT NULL THEN
+        former := ledger.former_steps(picked, target_name);
+    END IF;
     RETURN QUERY
     WITH claimed AS (
         UPDATE ledger.step s
@@ -96,7 +101,8 @@ BEGIN
         WHERE s.ctid = ANY (picked)
         RETURNING s.*)
     SELECT c.request, c.queue, c.lease, c.due_at, r.kind, c.received_at, r.submitted_at, c.deadline, c.attempts, c.failures,
-           c.settling, CASE WHEN c.row_keys IS NULL THEN c.erasure ELSE coalesce(c.erasure, '{}') || jsonb_build_object('keys', c.row_keys) END,
+           c.settling, CASE WHEN c.row_keys IS NULL AND former IS NULL THEN c.erasure ELSE coalesce(c.erasure, '{}')
+               || jsonb_strip_nulls(jsonb_build_object('keys', c.row_keys, 'formerSteps', former -> c.request::text)) END,
            r.epoch, r.wrapped_key, r.ciphertext, CASE WHEN claimed_operation <> 'erase' THEN ledger.purposes_of(r.kind, r.purposes) END, r.correction
     -- As a safeguard, never return a step whose queue does not match its request's kind. `= ANY` leaves the planner
     -- only a lookup for each row. With `=`, a plan that was cached while the table was almost empty scans its whole
@@ -107,6 +113,39 @@ BEGIN
     IF FOUND AND rule_set IS NOT NULL THEN
         PERFORM ledger.record_rule_set(target_name, rule_set);
     END IF;
+END
+$$;
+
+-- Returns {request: [evidence]} with the erasures that the requests of these steps may have made under another name of
+-- the steps' target, or null. Nothing declares a rename, and the system's identity can change with it, so two of three
+-- signs suffice: the other target was removed, it leads to the same system, or this one is newer than the request.
+--
+-- Row keys stay behind, because a rename is also how users switch to a clone, whose keys may be other people's.
+CREATE OR REPLACE FUNCTION ledger.former_steps(steps tid[], target_name text) RETURNS jsonb
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET jit = off AS $$
+DECLARE
+    with_one_sign integer[];
+    with_two_signs integer[];
+BEGIN
+    SELECT array_agg(q.id), array_agg(q.id) FILTER (WHERE sign.is_removed AND sign.is_same_system) INTO with_one_sign, with_two_signs
+    FROM ledger.queue q CROSS JOIN LATERAL (
+        SELECT NOT EXISTS (SELECT FROM ledger.target t WHERE t.name = q.target), ledger.is_same_system(q.target, target_name)
+        OFFSET 0) sign (is_removed, is_same_system)
+    WHERE q.operation = 'erase' AND NOT q.manual AND q.target <> target_name AND (sign.is_removed OR sign.is_same_system);
+    IF with_one_sign IS NULL THEN
+        RETURN NULL;
+    END IF;
+    RETURN (
+        SELECT jsonb_object_agg(own.request, former.evidence)
+        FROM ledger.target t CROSS JOIN ledger.step own CROSS JOIN LATERAL (
+            SELECT jsonb_agg(attempts.evidence) FROM ledger.step s CROSS JOIN LATERAL (
+                -- Retiring a step assumes no lost claim.
+                SELECT coalesce(ledger.erasure_evidence(s), CASE WHEN s.outcome = 'retired' THEN ledger.pending_evidence(s, ledger.timeline(), true) END)
+                OFFSET 0) attempts (evidence)
+            WHERE s.request = ANY (ARRAY[own.request]) AND attempts.evidence ? 'erased' AND s.queue = ANY (
+                CASE WHEN t.since > (SELECT r.submitted_at FROM ledger.request r WHERE r.id = own.request) THEN with_one_sign ELSE with_two_signs END)
+            ) former (evidence)
+        WHERE t.name = target_name AND own.ctid = ANY (steps) AND former.evidence IS NOT NULL);
 END
 $$;
 
@@ -191,7 +230,7 @@ $$;
 -- Returns a step's erasure evidence, amended for an attempt that may have erased data without reporting it. In the
 -- evidence, `erased` lists the attempts, `unanswered` marks one without a result, and a missing `found` means unknown.
 --
--- For a SQL target, it lists one such attempt for each rule set under which the step may have been claimed, unless the
+-- It lists one such attempt for each recorded rule set under which the step may have been claimed, unless the
 -- evidence has that set already. These come first, because a second probe reads the last attempt.
 CREATE OR REPLACE FUNCTION ledger.add_unconfirmed_attempt(s ledger.step) RETURNS jsonb
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$

@@ -88,7 +88,8 @@ END
 $$;
 
 -- Returns the omissions of one erasure step: the tables whose rule was added after the step had erased the link to their
--- rows. They block only that request, and are accepted like any other omission.
+-- rows. They block only that request, and are accepted like any other omission. After a rename, the step under the new
+-- name reports those that remain.
 CREATE OR REPLACE FUNCTION ledger.late_rule_omissions(target_name text, evidence jsonb) RETURNS TABLE (name text, detail text, accepted jsonb)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT late.name, format(
@@ -100,6 +101,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     FROM jsonb_array_elements_text(evidence -> 'lateRules') AS t (table_name)
     CROSS JOIN LATERAL (SELECT 'unlinked rows of ' || t.table_name) late (name)
     LEFT JOIN ledger.acceptance a ON a.target = target_name AND a.omission = late.name
+    WHERE NOT (ledger.is_retired_target(target_name) AND EXISTS (SELECT FROM ledger.target heir WHERE ledger.is_same_system(heir.name, target_name)))
 $$;
 
 -- Returns whether such an omission blocks a request. Under changed rules, the step has to be repeated first.

@@ -107,6 +107,8 @@ facts! {
     // In transit only. The worker encrypts the keys, and the ledger stores them apart.
     RowKeys(Identifiers), row_keys, "rowKeys", "row keys";
     EncryptedRowKeys(String), encrypted_row_keys, "keys", "keys";
+    // In transit only, from the ledger to a worker.
+    FormerSteps(Vec<Evidence>), former_steps, "formerSteps", "steps under former names of the target";
     // Verification.
     ReadAt(Timestamp), read_at, "readAt", "read at";
     ReadFrom(String), read_from, "readFrom", "read from";

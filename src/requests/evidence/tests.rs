@@ -34,7 +34,7 @@ const RELEASED: &str = r#"[
    "earlierDeletion": "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11", "approved": true, "sharedIdentifiers": ["email"]},
   {"attestation": "done", "attestedBy": "ada"}, {"attestation": "nothing-held"}, {"attestation": "notified"},
   {"exception": "other", "exceptedBy": "ada"}, {"coverage": "data map"},
-  {"ruleDigests": "0a1b2c3d 4e5f6a7b"}, {"lateRules": ["a"]},
+  {"ruleDigests": "0a1b2c3d 4e5f6a7b"}, {"lateRules": ["a"]}, {"formerSteps": [{"found": true}]},
   {"reason": "switched-off", "by": "ada", "at": "2027-01-01T00:00:00Z"}, {"reason": "renamed"},
   {"reason": "erased-by-hand"}, {"reason": "filed-anew"}, {"reason": "unresolved"}, {"reason": "rule-removed"}
 ]"#;

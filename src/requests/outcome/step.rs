@@ -235,6 +235,7 @@ impl StepOutcome {
                 | RedisCounters(_)
                 | RowKeys(_)
                 | EncryptedRowKeys(_)
+                | FormerSteps(_)
                 | ReadAt(_)
                 | ReadFrom(_)
                 | Coverage(_)

@@ -99,6 +99,9 @@ cases! {
     rule_added_after_the_parent_is_gone_finds_its_rows: [
         AddTable(Link::NoForeignKey), erase(1, Given::Address), CoverTables,
     ] => "2 3";
+    rule_added_after_a_rename_finds_its_rows: [
+        AddTable(Link::NoForeignKey), erase(1, Given::Address), RenameTarget, CoverTables,
+    ] => "2 3";
     rename_of_an_identifier_hides_no_uncovered_table: [AddTable(Link::NoForeignKey), RenameIdentifier, erase(1, Given::Address)] => "2 3";
     erasure_right_after_a_migration_orphans_no_rows: [
         erase(3, Given::AddressAndId), AddTable(Link::SetNull), erase(1, Given::AddressAndId), CoverTables,

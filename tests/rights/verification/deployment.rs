@@ -36,14 +36,14 @@ pub fn spawn_worker(fixture: &GatewayFixture) -> Child {
 
 fn save_workflow(
     ledger: &GatewayFixture,
-    app: &SqlFixture,
+    mut target: Value,
     settings: &str,
     revision: i64,
 ) -> Workflow {
     let mut workflow = json!(ledger.workflow());
     json_patch::merge(&mut workflow, &serde_yaml::from_str(settings).unwrap());
-    workflow["targets"] = json!([app.target(settings).0]);
-    workflow["targets"][0]["system"]["store"] = Value::Null;
+    target["system"]["store"] = Value::Null;
+    workflow["targets"] = json!([target]);
     let workflow = Workflow {
         revision,
         ..from_value(workflow).unwrap()
@@ -52,30 +52,51 @@ fn save_workflow(
     workflow
 }
 
+fn write_credentials(ledger: &GatewayFixture, app: &SqlFixture, target: &str) {
+    write_url(ledger.dir.path(), target, &app.url());
+    std::fs::write(ledger.path(&format!("{target}/ca.crt")), app.ca()).unwrap();
+}
+
 impl Deployment {
     /// `settings` is YAML with fields of the target's system and of the workflow.
     pub async fn start(app: &SqlFixture, settings: &str) -> Self {
         let ledger = GatewayFixture::new().await;
-        write_url(ledger.dir.path(), "shop", &app.url());
-        std::fs::write(ledger.path("shop/ca.crt"), app.ca()).unwrap();
-        let workflow = save_workflow(&ledger, app, settings, 1);
+        write_credentials(&ledger, app, "shop");
+        let deployment = Self::with_target(ledger, json!(app.target(settings).0), settings).await;
+        deployment.wait_for_row("SELECT FROM ledger.data_map").await;
+        deployment
+    }
+
+    /// Starts with a target of any type, whose credentials are in the directory of `ledger`.
+    pub async fn with_target(ledger: GatewayFixture, target: Value, settings: &str) -> Self {
+        let workflow = save_workflow(&ledger, target, settings, 1);
         ledger
             .kube
             .grant("lead", &["create", "get", "list", "update", "hold"]);
         let (worker, gateway) = (spawn_worker(&ledger), ledger.start_gateway(&[]).await);
-        let deployment = Self {
+        Self {
             worker,
             client: gateway.client("lead-token"),
             gateway,
             workflow,
             ledger,
-        };
-        deployment.wait_for_row("SELECT FROM ledger.data_map").await;
-        deployment
+        }
     }
 
     pub fn change(&mut self, app: &SqlFixture, settings: &str) {
-        self.workflow = save_workflow(&self.ledger, app, settings, self.workflow.revision + 1);
+        let mut target = json!(app.target(settings).0);
+        target["name"] = json!(self.workflow.targets[0].name);
+        self.replace_target(target, settings);
+    }
+
+    pub fn rename(&mut self, app: &SqlFixture, name: &str, settings: &str) {
+        write_credentials(&self.ledger, app, name);
+        name.clone_into(&mut self.workflow.targets[0].name);
+        self.change(app, settings);
+    }
+
+    pub fn replace_target(&mut self, target: Value, settings: &str) {
+        self.workflow = save_workflow(&self.ledger, target, settings, self.workflow.revision + 1);
     }
 
     pub fn worker_log(&self) -> String {

@@ -50,16 +50,19 @@ async fn erase_first(app: &SqlFixture) -> (Deployment, String) {
 
 /// Returns the names of the request's omissions once it waits under the current rules.
 async fn wait_for_omissions(clinic: &mut Deployment, id: &str) -> Vec<Value> {
-    let digest = clinic.workflow.targets[0].rules_digest();
+    let target = &clinic.workflow.targets[0];
+    let (name, digest) = (&target.name, target.rules_digest());
     clinic
         .wait_for_row(&format!(
-            "SELECT FROM ledger.step WHERE rules = '{digest}' UNION ALL SELECT FROM ledger.closed"
+            "SELECT FROM ledger.step s JOIN ledger.queue q ON q.id = s.queue WHERE s.rules = '{digest}' AND q.target = '{name}' \
+             UNION ALL SELECT FROM ledger.closed"
         ))
         .await;
     let request = clinic.client.get(&format!("/v1/requests/{id}")).await.body;
     assert_eq!(request["state"], "in-review", "{request}");
-    let omissions = request["steps"][0]["omissions"].as_array().unwrap();
-    omissions.iter().map(|o| o["about"].clone()).collect()
+    let steps = request["steps"].as_array().unwrap().iter();
+    let omissions = steps.filter_map(|step| step["omissions"].as_array());
+    omissions.flatten().map(|o| o["about"].clone()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -92,12 +95,62 @@ async fn request_waits_until_a_rule_can_find_the_rows_of_an_erased_parent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn late_rule_is_detected_across_renames_of_the_target() {
+    let app = SqlFixture::postgresql(CLINIC).await;
+    let (mut clinic, id) = erase_first(&app).await;
+    for name in ["second", "third"] {
+        clinic.rename(&app, name, &complete("follow: {taken_at: visit}"));
+        assert_eq!(
+            wait_for_omissions(&mut clinic, &id).await,
+            ["unlinked rows of lab_result"]
+        );
+        let request = clinic.client.get(&format!("/v1/requests/{id}")).await.body;
+        let remedy = request["heldUp"]["detail"].as_str().unwrap();
+        assert!(remedy.contains(&format!("target: {name},")), "{remedy}");
+    }
+
+    clinic.change(&app, &complete("where: {owner: customerId}"));
+    let request = clinic.wait_for_state(&id, "closed").await.unwrap();
+    assert!(!request.to_string().contains("unlinked"), "{request}");
+    assert!(!request.to_string().contains("formerSteps"), "{request}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rename_with_unchanged_rules_delays_no_request() {
+    let schema = "CREATE TABLE patient (id int PRIMARY KEY, email text);
+        CREATE TABLE sample (id int PRIMARY KEY, taken_at int);
+        CREATE TABLE notice (id int);
+        INSERT INTO patient VALUES (6, 'ida@example.com'); INSERT INTO sample VALUES (7, 6)";
+    let app = SqlFixture::postgresql(schema).await;
+    let first = "erase:\n- {table: patient, where: {email: email}}\n";
+    let mut clinic = Deployment::start(&app, first).await;
+    let id = clinic.submit(json!({"email": "ida@example.com"})).await;
+    clinic.wait_for_state(&id, "in-review").await.unwrap();
+
+    // The added rule finds its rows by the recorded key, which does not outlast the rename.
+    let second = format!("{first}- {{table: sample, follow: {{taken_at: patient}}}}\n");
+    clinic.change(&app, &second);
+    let digest = clinic.workflow.targets[0].rules_digest();
+    let published = format!("SELECT FROM ledger.target WHERE rules = '{digest}'");
+    clinic.wait_for_row(&published).await;
+    let retry = format!("/v1/requests/{id}/retry");
+    assert_eq!(clinic.client.post(&retry, &json!({})).await.status, 200);
+    assert_eq!(wait_for_omissions(&mut clinic, &id).await, ["notice"]);
+    assert_eq!(app.query_value("SELECT count(*) FROM sample").await, "0");
+
+    let declared = format!("{second}dataMap: [{{table: notice, subjectData: None}}]");
+    clinic.rename(&app, "second", &declared);
+    let request = clinic.wait_for_state(&id, "closed").await.unwrap();
+    assert_eq!(request["steps"][1]["target"], "second", "{request}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn request_waits_although_the_result_of_the_erasure_that_deleted_the_parent_was_lost() {
     let refuse_results = "
         CREATE FUNCTION public.refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE query_canceled; END';
         CREATE TRIGGER refuse BEFORE UPDATE ON ledger.step FOR EACH ROW
         WHEN (OLD.state = 'leased' AND NEW.state = 'done') EXECUTE FUNCTION public.refuse()";
-    let run = async |earlier_rules: Option<&str>, loss: &str| {
+    let run = async |earlier_rules: Option<&str>, loss: &str, name: &str| {
         let app = SqlFixture::postgresql(CLINIC).await;
         let mut clinic = Deployment::start(&app, earlier_rules.unwrap_or(FIRST)).await;
         let ledger = clinic.ledger.superuser().await;
@@ -121,8 +174,14 @@ async fn request_waits_although_the_result_of_the_erasure_that_deleted_the_paren
         let lose = format!("DROP TRIGGER refuse ON ledger.step; UPDATE ledger.step SET {loss}");
         ledger.batch_execute(&lose).await.unwrap();
 
-        clinic.change(&app, &complete("follow: {taken_at: visit}"));
+        clinic.rename(&app, name, &complete("follow: {taken_at: visit}"));
         clinic.worker = spawn_worker(&clinic.ledger);
+        if name != "shop" {
+            let published = format!("SELECT FROM ledger.target WHERE name = '{name}'");
+            clinic.wait_for_row(&published).await;
+            let retire = "SELECT gateway.retire('shop', 'renamed', 'ada', 10)";
+            ledger.batch_execute(retire).await.unwrap();
+        }
         assert_eq!(
             wait_for_omissions(&mut clinic, &id).await,
             ["unlinked rows of lab_result"]
@@ -137,9 +196,11 @@ async fn request_waits_although_the_result_of_the_erasure_that_deleted_the_paren
             "dataMap: [{table: visit, subjectData: None}, ",
         );
     tokio::join!(
-        run(None, expired_lease),
-        run(None, failover),
-        run(Some(&keeps_visits), expired_lease)
+        run(None, expired_lease, "shop"),
+        run(None, failover, "shop"),
+        run(None, expired_lease, "renamed"),
+        run(None, failover, "renamed"),
+        run(Some(&keeps_visits), expired_lease, "shop")
     );
 }
 

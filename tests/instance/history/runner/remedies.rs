@@ -30,6 +30,8 @@ impl Runner {
             return Vec::new();
         }
         let steps = request.view["steps"].as_array().into_iter().flatten();
+        // An acceptance names the current target, which answers for its former names.
+        let steps = steps.filter(|step| step["target"] == self.manifest.target);
         let omissions = steps.flat_map(|step| step["omissions"].as_array().into_iter().flatten());
         let names = omissions.filter_map(|omission| omission["about"].as_str());
         let late = names.filter(|name| name.starts_with("unlinked rows of "));
