@@ -13,11 +13,12 @@ use crate::row_keys::{is_generated_key, key_name};
 use crate::rule_graph::{
     OnDelete, TableRule, clears_only_matched_columns, matches_column, reachable,
 };
-use domicile_api::rights_targets::TableErasure;
+use domicile_api::rights_targets::{CollectionErasure, TableErasure};
 use domicile_requests::evidence::{Evidence, Fact, FactKind};
 use domicile_requests::model::Identifiers;
 
-/// What the rules of a SQL target need in order to find their rows. Empty for any other target.
+/// What the rules of a SQL or MongoDB target need in order to find their rows or documents. Empty for
+/// any other target.
 #[derive(Debug, Default)]
 pub struct RuleDependencies {
     /// The digests of all rules, a slash, and those of their [changes](digest_change).
@@ -59,20 +60,60 @@ struct Source {
 
 impl RuleDependencies {
     pub(crate) fn new(reach: &Reach<'_>) -> Self {
-        let (mut digests, mut changes) = (BTreeSet::new(), BTreeSet::new());
-        let mut dependent_rules = BTreeSet::new();
+        let (mut dependent_rules, mut changes) = (BTreeSet::new(), BTreeSet::new());
         for &TableRule { rule, table } in &reach.graph.rules {
             let (name, digest) = (reach.generalize(&rule.table), digest_rule(reach, rule));
             let deletes = rule.clear_columns.is_empty().then_some(None);
             let columns = rule.clear_columns.iter().map(|c| Some(c.as_str()));
             changes.extend(columns.chain(deletes).map(|c| digest_change(&name, c)));
-            digests.insert(digest.clone());
             dependent_rules.insert(DependentRule {
                 table: name,
                 digest,
                 sources: find_sources(reach, table, rule),
             });
         }
+        Self::from_parts(dependent_rules, changes)
+    }
+
+    /// Each removed field counts as a rule of its own, so that only an added one can be late.
+    #[must_use]
+    pub fn of_collections(rules: &[CollectionErasure]) -> Self {
+        let (mut dependent_rules, mut changes) = (BTreeSet::new(), BTreeSet::new());
+        for rule in rules {
+            let name = &rule.collection;
+            let fields = Vec::from_iter(rule.fields.keys().chain(rule.only.keys()));
+            // A field is also removed with any document or array that contains it.
+            let paths = fields.iter().flat_map(|field| {
+                let ends = field.match_indices('.').map(|(end, _)| end);
+                ends.chain([field.len()]).filter_map(|end| field.get(..end))
+            });
+            let paths = Vec::from_iter(paths);
+            let removed = Vec::from_iter(rule.clear_fields.iter().chain(&rule.take_out));
+            changes.extend(
+                removed
+                    .iter()
+                    .map(|f| digest_change(name, Some(f.as_str()))),
+            );
+            let deletes = removed.is_empty().then_some(None);
+            for field in removed.into_iter().map(Some).chain(deletes) {
+                let sources = paths.iter().map(|path| Source {
+                    table: name.clone(),
+                    counted_as: name.clone(),
+                    column: Some((*path).to_owned()),
+                    key_name: None,
+                });
+                dependent_rules.insert(DependentRule {
+                    table: name.clone(),
+                    digest: digest(&json!([name, fields, rule.only, rule.take_out, field])),
+                    sources: sources.collect(),
+                });
+            }
+        }
+        Self::from_parts(dependent_rules, changes)
+    }
+
+    fn from_parts(dependent_rules: BTreeSet<DependentRule>, changes: BTreeSet<String>) -> Self {
+        let digests = BTreeSet::from_iter(dependent_rules.iter().map(|rule| rule.digest.clone()));
         let join = |digests: BTreeSet<String>| Vec::from_iter(digests).join(" ");
         Self {
             digests: format!("{} / {}", join(digests), join(changes)),
@@ -88,7 +129,8 @@ impl RuleDependencies {
 
     /// Adds the current rules to the evidence of one erasure.
     pub fn record_rules(&self, erased: &mut Evidence) {
-        if erased.has(FactKind::Rows) || erased.has(FactKind::ResponseLost) {
+        let kinds = [FactKind::Rows, FactKind::Documents, FactKind::ResponseLost];
+        if kinds.into_iter().any(|kind| erased.has(kind)) {
             erased.extend(self.rule_set().map(Fact::RuleDigests));
         }
     }
@@ -129,7 +171,8 @@ impl RuleDependencies {
             .first()
             .is_some_and(|e| e.has(FactKind::Rows) || e.has(FactKind::RuleDigests));
         for (index, erasure) in erasures.iter().enumerate() {
-            let (rows, digests) = (erasure.rows().unwrap_or_default(), erasure.rule_digests());
+            let rows = erasure.rows().or_else(|| erasure.documents());
+            let (rows, digests) = (rows.unwrap_or_default(), erasure.rule_digests());
             // Earlier releases recorded only the tables, which may have been changed in any way.
             let recorded = digests.as_deref().and_then(|d| d.split_once('/'));
             let is_applied = |rule: &DependentRule| match recorded {

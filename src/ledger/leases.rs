@@ -56,8 +56,8 @@ pub struct Claim<'a> {
     pub lease_duration: Duration,
     /// The digest of the worker's rules for the target. The ledger checks it only for erasures.
     pub rules_digest: Option<&'a str>,
-    /// For erasures at a SQL target, the digests of the single rules. The ledger adds them to the
-    /// evidence of an attempt whose result is lost.
+    /// For erasures at a SQL or MongoDB target, the digests of the single rules. The ledger adds them
+    /// to the evidence of an attempt whose result is lost.
     pub rule_set: Option<&'a str>,
 }
 

@@ -34,7 +34,7 @@ use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::{Ledger, LedgerError, UPDATE_BATCH_SIZE};
 use domicile_requests::model::{Finding, Severity, UNCHECKED_DATA_MAP};
 use domicile_requests::residue::{ResidueBound, ResiduePlace};
-use domicile_requests::workflow_file::{Target, Workflow};
+use domicile_requests::workflow_file::{System, Target, Workflow};
 
 /// Approximate interval between checks. Unchanged findings are reported to the ledger again after
 /// this time.
@@ -169,6 +169,13 @@ impl RuleChecker {
         let mut reschedule_pending = false;
         let mut residue_read_at = None;
         let mut checker = TargetChecker::default();
+        // These need no schema, and erasures at such a target can start before a check has finished.
+        if let System::MongoDb { erase } = &self.target.system {
+            checker.dependencies = Arc::new(RuleDependencies::of_collections(erase));
+            self.signals
+                .dependencies
+                .send_replace(checker.dependencies.clone());
+        }
         loop {
             let mut version = None;
             let result =

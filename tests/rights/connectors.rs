@@ -16,6 +16,7 @@ pub mod login_fixture;
 pub mod mongodb;
 mod mongodb_arrays;
 mod mongodb_collections;
+mod mongodb_late_rules;
 mod mongodb_login;
 pub mod mysql;
 mod mysql_tables;

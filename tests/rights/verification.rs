@@ -3,4 +3,4 @@
 mod content_scan;
 pub mod deployment;
 mod desk;
-mod late_rules;
+pub mod late_rules;

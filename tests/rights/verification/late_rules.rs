@@ -49,7 +49,7 @@ async fn erase_first(app: &SqlFixture) -> (Deployment, String) {
 }
 
 /// Returns the names of the request's omissions once it waits under the current rules.
-async fn wait_for_omissions(clinic: &mut Deployment, id: &str) -> Vec<Value> {
+pub async fn wait_for_omissions(clinic: &mut Deployment, id: &str) -> Vec<Value> {
     let target = &clinic.workflow.targets[0];
     let (name, digest) = (&target.name, target.rules_digest());
     clinic
