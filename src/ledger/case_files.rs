@@ -3,6 +3,7 @@
 //! audit entry is committed first, and counts toward the user's hourly limit.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_postgres::types::Type;
@@ -14,8 +15,13 @@ use crate::data_access::EncryptedSubject;
 use crate::encryption::{CryptoError, Keyring, WrappedKey};
 use crate::notes::{NOTE_PURPOSE, Note};
 use crate::pool::Query;
+use domicile_requests::identifier_scheme::IdentifierScheme;
 use domicile_requests::model::{CorrectionValues, Identifiers};
 use domicile_requests::resolution::details::AccountDetails;
+
+/// Explains why [`CaseFile::identifiers`] withholds the identifiers of a task.
+pub const UNPAIRED_TASK: &str = "Do not carry out this task: the request's values can combine into the key of another person's \
+    account. Submit a separate request for each account, with one value for each part of its key, and then supersede this one.";
 
 /// Returns the tickets, or NULL if the user has reached the limit.
 const LOG_ACCESS_QUERY: Query = Query {
@@ -32,6 +38,7 @@ const READ_CASE_FILES_QUERY: Query = Query {
 /// The decrypted data of one request. It has no `Debug`, so that it cannot be logged.
 pub struct CaseFile {
     identifiers: Identifiers,
+    scheme: Arc<IdentifierScheme>,
     pub correction: Option<CorrectionValues>,
     /// Oldest first.
     pub notes: Vec<Note>,
@@ -62,6 +69,7 @@ impl CaseFile {
         let candidates = candidates.map(|c| keyring.decrypt_candidates(&key, c));
         let (candidates, candidate_details) = candidates.transpose()?.unwrap_or_default();
         Ok(Self {
+            scheme: keyring.scheme(),
             candidates,
             candidate_details,
             identifiers: match &*encrypted.ciphertext {
@@ -73,12 +81,16 @@ impl CaseFile {
         })
     }
 
-    /// Returns the identifiers with these names, which are those that a manual target needs.
+    /// Returns the identifiers with these names, which are those that a manual target needs. Returns
+    /// `None` if staff could not tell which values belong together. The gateway rejects such a
+    /// request, but it may be older than a rule.
     #[must_use]
-    pub fn identifiers(&self, names: &[String]) -> Identifiers {
+    pub fn identifiers(&self, names: &[String]) -> Option<Identifiers> {
         let all = self.identifiers.iter();
-        all.filter(|(name, _)| names.iter().any(|needed| needed == name))
-            .collect()
+        let needed: Identifiers = all
+            .filter(|(name, _)| names.iter().any(|needed| needed == name))
+            .collect();
+        self.scheme.check_pairing(&needed).is_ok().then_some(needed)
     }
 }
 

@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::{Extension, Form};
 use domicile_api::rights_targets::ManualTarget;
+use domicile_ledger::case_files::CaseFile;
 use domicile_ledger::casework::{Casework, CaseworkError};
 use domicile_ledger::desk::RequestDetails;
 use domicile_requests::model::PrivacyRequestKind;
@@ -38,6 +39,7 @@ pub(super) struct CaseworkForms {
     pub(super) is_access: bool,
     /// The manual targets with an open task, by name.
     pub(super) tasks: BTreeMap<String, ManualTarget>,
+    pub(super) has_unpaired_task: bool,
 }
 
 impl CaseworkForms {
@@ -76,7 +78,16 @@ impl CaseworkForms {
             awaits_values: details.accepts_correction && !is_sent,
             is_access: view.kind == PrivacyRequestKind::Access,
             tasks: tasks.collect(),
+            has_unpaired_task: false,
         }
+    }
+
+    /// Removes the tasks whose identifiers could select another person.
+    pub(super) fn withhold_unpaired_tasks(&mut self, file: &CaseFile) {
+        let count = self.tasks.len();
+        self.tasks
+            .retain(|_, target| file.identifiers(&target.identifiers).is_some());
+        self.has_unpaired_task = self.tasks.len() < count;
     }
 }
 

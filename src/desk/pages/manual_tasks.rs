@@ -44,6 +44,8 @@ struct ManualTaskRow {
     purposes: String,
     /// The labels and values of the revealed identifiers and corrected values.
     revealed: Option<Vec<(String, String)>>,
+    /// Whether the identifiers are withheld, because they could select another person.
+    is_unpaired: bool,
 }
 
 #[derive(Template)]
@@ -101,15 +103,19 @@ pub(super) async fn page(
         };
     }
     let now = Timestamp::now();
-    let rows = entries.iter().map(|entry| ManualTaskRow {
-        request: ListRow::new(entry, now),
-        needs_file: entry.kind == PrivacyRequestKind::Access,
-        purposes: purposes_label(&Vec::from_iter(
-            entry.purposes.iter().filter_map(|p| from_wire_name(p)),
-        )),
-        revealed: files
+    let rows = entries.iter().map(|entry| {
+        let revealed = files
             .get(&entry.id)
-            .map(|file| describe_task(&desk, target, file)),
+            .map(|file| describe_task(&desk, target, file));
+        ManualTaskRow {
+            request: ListRow::new(entry, now),
+            needs_file: entry.kind == PrivacyRequestKind::Access,
+            purposes: purposes_label(&Vec::from_iter(
+                entry.purposes.iter().filter_map(|p| from_wire_name(p)),
+            )),
+            is_unpaired: matches!(revealed, Some(None)),
+            revealed: revealed.flatten(),
+        }
     });
     let body = ManualTasksPage {
         name: &name,
@@ -131,14 +137,18 @@ pub(super) async fn page(
     page.respond(&desk, &headers, &body)
 }
 
-fn describe_task(desk: &Desk, target: &ManualTarget, file: &CaseFile) -> Vec<(String, String)> {
-    let identifiers = file.identifiers(&target.identifiers);
+fn describe_task(
+    desk: &Desk,
+    target: &ManualTarget,
+    file: &CaseFile,
+) -> Option<Vec<(String, String)>> {
+    let identifiers = file.identifiers(&target.identifiers)?;
     let labeled = identifiers
         .iter()
         .map(|(name, value)| (desk.identifier_labels.label(name), value.to_owned()));
     let corrected = file.correction.iter().flat_map(|values| &values.0);
     let corrected = corrected.map(|(name, value)| (format!("New value of {name}"), value.clone()));
-    labeled.chain(corrected).collect()
+    Some(labeled.chain(corrected).collect())
 }
 
 /// Handles `POST /tasks/{target}/complete`, from the list or from the page of a request.

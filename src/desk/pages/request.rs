@@ -273,6 +273,7 @@ async fn render(
             // The other identifiers remain stored until a worker re-encrypts the contact.
             subject.identifiers = subject.identifiers.contact();
         }
+        body.casework.withhold_unpaired_tasks(&subject.case_file);
         body.subject = SubjectDisplay::Revealed(subject);
     }
     page.respond(desk, headers, &body)

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::{Path, Request as HttpRequest, State};
+use domicile_ledger::case_files::UNPAIRED_TASK;
 use domicile_ledger::casework::CaseworkError;
 use domicile_ledger::log_fields::record_request_id;
 use domicile_requests::model::{CorrectionValues, Identifiers};
@@ -199,7 +200,8 @@ pub async fn correct(
         (status = 200, description = "The decrypted data", body = CaseFile),
         (status = 403, description = "The caller is not authorized (requires the RBAC verb `identify`)"),
         (status = 404, description = "The request does not exist"),
-        (status = 409, description = "The request has finished, and its data has been deleted"),
+        (status = 409, description = "The request has finished, and its data has been deleted, or the \
+            values for an open task can combine into another person's key"),
     ),
 )]
 pub async fn reveal(
@@ -221,9 +223,11 @@ pub async fn reveal(
         let target = workflow
             .manual_target(&step.target)
             .filter(|_| step.is_open_task())?;
-        Some((step.target.clone(), file.identifiers(&target.identifiers)))
+        let identifiers = file.identifiers(&target.identifiers);
+        Some(identifiers.map(|identifiers| (step.target.clone(), identifiers)))
     });
-    let tasks = tasks.collect();
+    let tasks: Option<_> = tasks.collect();
+    let tasks = tasks.ok_or(CaseworkError::Conflict(UNPAIRED_TASK))?;
     let notes = file.notes.into_iter().map(|note| Note {
         by: note.by,
         at: note.at,

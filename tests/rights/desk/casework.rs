@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::canary_submission;
 use super::fixture::{CANARY, DeskFixture, PageResponse, named_desk, read_only_user, team_lead};
-use crate::ledger::fixture::manual_target;
+use crate::ledger::fixture::{manual_target, targets_with_composite_key};
 use crate::log::captured_logs;
 use crate::with_timeout;
 
@@ -46,6 +46,42 @@ async fn staff_complete_tasks_correct_assign_and_add_notes() {
         assert!(!captured_logs().contains(CANARY));
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn task_whose_values_combine_into_other_keys_is_withheld() {
+    let mut fixture = DeskFixture::new().await;
+    let targets = targets_with_composite_key();
+    fixture
+        .ledger
+        .worker
+        .publish_targets(2, &targets)
+        .await
+        .unwrap();
+    let desk = named_desk(
+        &fixture.ledger,
+        "w",
+        &targets,
+        &[Regime::EuGdpr],
+        team_lead("ada"),
+    );
+    fixture.set_desk(desk);
+    let mut submission = canary_submission(PrivacyRequestKind::Deletion);
+    let values = [
+        ("shop", "1"),
+        ("shop", "2"),
+        ("customerId", "7"),
+        ("customerId", CANARY),
+    ];
+    submission.identifiers = values.into_iter().collect();
+    let id = fixture.ledger.submit(&submission, &targets).await;
+
+    let list = post(&fixture, TASKS, "").await;
+    assert_contains(&list, "Do not carry out this task");
+    assert!(!list.text.contains(CANARY) && !list.text.contains(r#"name="selected""#));
+    let page = post(&fixture, &format!("/requests/{id}"), "").await;
+    assert_contains(&page, "Do not carry out this task");
+    assert!(!page.text.contains(COMPLETE));
 }
 
 #[track_caller]

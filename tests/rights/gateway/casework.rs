@@ -1,6 +1,6 @@
 //! Tests manual tasks, corrections, assignees and notes through the API. They share one server.
 
-use domicile::requests::workflow_file::LedgerReplacement;
+use domicile::requests::workflow_file::{LedgerReplacement, Target};
 use std::io::{Cursor, Read as _};
 
 use axum::body::Body;
@@ -8,7 +8,7 @@ use axum::http::Request;
 
 use super::*;
 use crate::gateway_client::GatewayClient;
-use crate::ledger::fixture::manual_target;
+use crate::ledger::fixture::{manual_target, targets_with_composite_key};
 
 const TASKS: &str = "/v1/targets/vendor/tasks";
 
@@ -56,6 +56,42 @@ async fn staff_complete_tasks_correct_assign_and_add_notes() {
         }
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn task_is_withheld_once_a_rule_shows_that_its_values_combine_into_other_keys() {
+    let fixture = GatewayFixture::new().await;
+    fixture
+        .kube
+        .grant("ada", &["get", "create", "approve", "identify"]);
+    let start = async |targets: &[Target]| {
+        let mut workflow = fixture.workflow();
+        workflow.identifiers.push("shop".into());
+        workflow.targets = targets.to_vec();
+        std::fs::write(fixture.path("workflow.json"), workflow.to_json().unwrap()).unwrap();
+        fixture.start_gateway(&[]).await
+    };
+    let targets = targets_with_composite_key();
+    let gateway = start(&targets[..1]).await;
+    let mut ids = Vec::new();
+    for shops in [json!(["1", "2"]), json!("1")] {
+        let body =
+            json!({"kind": "deletion", "identifiers": {"shop": shops, "customerId": ["7", "9"]}});
+        ids.push(gateway.client("ada-token").submit(None, &body).await.id());
+    }
+    drop(gateway);
+
+    let gateway = start(&targets).await;
+    let mut ada = gateway.client("ada-token");
+    let unpaired = act(&mut ada, &ids[0], "reveal", &json!({})).await;
+    assert_eq!(unpaired.status, 409, "{unpaired:?}");
+    assert!(
+        unpaired
+            .text
+            .contains("a separate request for each account")
+    );
+    let paired = act(&mut ada, &ids[1], "reveal", &json!({})).await;
+    assert_eq!(paired.body["tasks"]["vendor"]["shop"], "1", "{paired:?}");
 }
 
 async fn submit(client: &mut GatewayClient, kind: &str, needs_approval: bool) -> String {

@@ -420,6 +420,19 @@ pub fn manual_target(name: &str) -> Target {
     }
 }
 
+/// Returns the manual target `vendor` and a SQL target, which both select accounts by `shop` and `customerId`.
+pub fn targets_with_composite_key() -> Vec<Target> {
+    let systems = serde_json::json!([
+        {"type": "Manual", "kinds": ["deletion"], "identifiers": ["shop", "customerId"]},
+        {"type": "PostgreSQL", "erase": [{"table": "customer", "where": {"shop_id": "shop", "id": "customerId"}}]},
+    ]);
+    let mut targets = vec![target("vendor", &[]), target("crm", &["here"])];
+    for (target, system) in targets.iter_mut().zip(systems.as_array().unwrap()) {
+        target.system = serde_json::from_value(system.clone()).unwrap();
+    }
+    targets
+}
+
 /// Returns a PostgreSQL target without rules whose workers run in `regions`.
 pub fn target(name: &str, regions: &[&str]) -> Target {
     Target {
