@@ -36,7 +36,9 @@ pub use domicile_erasure::connector::merge_results;
 pub use domicile_erasure::{
     Connector, ConnectorLimits, ExportWriter, Presence, Residue, Subject, SubjectResults,
 };
-pub use domicile_erasure::{accounts, content_scan, guards, late_rules, row_keys, target_check};
+pub use domicile_erasure::{
+    accounts, content_scan, credentials, guards, late_rules, row_keys, target_check,
+};
 pub use domicile_shared::target_error::{FailureReason, TargetError};
 
 use std::path::Path;

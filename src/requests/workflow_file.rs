@@ -130,6 +130,10 @@ pub struct DataSharing {
     pub has_duplicate: bool,
     /// By target name. Only the operator reads them.
     pub locations: BTreeMap<String, TargetLocation>,
+    /// The location in each URL that the operator has compared, as it is spelled there, by target name. `None`
+    /// stands for a missing or invalid URL. A target whose Secret the operator may not read has no entry.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub compared_urls: BTreeMap<String, Option<TargetLocation>>,
     /// The tables that other workflows erase in the database of a SQL target, by target name. Each is a
     /// schema and a [`table_digest`].
     pub neighbor_tables: BTreeMap<String, BTreeSet<String>>,
@@ -162,6 +166,31 @@ pub struct TargetLocation {
     /// The addresses of the server. Any of them identifies it.
     pub hosts: BTreeSet<String>,
     pub database: String,
+}
+
+impl TargetLocation {
+    /// Returns the hosts and the path of a URL, without its credentials and parameters.
+    #[must_use]
+    pub fn from_url(url: &str) -> Option<Self> {
+        let (_, rest) = url.trim().split_once("://")?;
+        let (rest, parameters) = rest.split_once('?').unwrap_or((rest, ""));
+        let address = match rest.rsplit_once('@') {
+            Some((_, address)) => address,
+            // The question mark may be part of a password.
+            None if parameters.contains('@') => return None,
+            None => rest,
+        };
+        let (hosts, path) = address.split_once('/').unwrap_or((address, ""));
+        let database = match path.trim_end_matches('/') {
+            // The default database of Redis.
+            "0" => "",
+            path => path,
+        };
+        Some(Self {
+            hosts: hosts.split(',').map(str::to_owned).collect(),
+            database: database.to_owned(),
+        })
+    }
 }
 
 /// The settings of `spec.mail`, without the credentials.
@@ -525,6 +554,23 @@ mod tests {
         let digest = |withhold| workflow(withhold).targets[0].rules_digest();
         assert_ne!(digest(&[]), digest(&["keys.key"]));
         assert_ne!(digest(&["keys.key"]), digest(&["keys.value"]));
+    }
+
+    #[test]
+    fn location_has_no_credentials() {
+        for url in [
+            "postgresql://app:secret@db/shop?password=secret",
+            "postgresql://app:se/cr@et@db/shop/",
+        ] {
+            let location = TargetLocation::from_url(url).unwrap();
+            assert_eq!(Vec::from_iter(location.hosts), ["db"]);
+            assert_eq!(location.database, "shop");
+        }
+        assert_eq!(
+            TargetLocation::from_url("postgresql://app:sec?ret@db/shop"),
+            None
+        );
+        assert_eq!(TargetLocation::from_url("host=db password=secret"), None);
     }
 
     /// If this digest changes, an upgrade re-executes every open request.

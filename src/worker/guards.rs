@@ -1,14 +1,18 @@
-//! Applies what the ledger and the workflow know to a batch of erasures: the legal holds, the check
-//! for several accounts, the schema that the last coverage scan saw, and the keys of erased rows.
+//! Applies what the ledger and the workflow know to a batch of erasures: the legal holds, the URL that
+//! the operator has compared, the check for several accounts, the schema that the last coverage scan saw, and
+//! the keys of erased rows.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
+use domicile_api::rights_targets::files;
 use domicile_connectors::accounts::ambiguity::AccountGuard;
+use domicile_connectors::credentials::read_secret;
 use domicile_connectors::guards::{ErasureGuards, is_target_change};
 use domicile_connectors::row_keys::take_keys;
 use domicile_connectors::{
@@ -20,7 +24,7 @@ use domicile_ledger::encryption::Keyring;
 use domicile_requests::evidence::Evidence;
 use domicile_requests::identifier_variants::{fold, normalize};
 use domicile_requests::model::Identifiers;
-use domicile_requests::workflow_file::Workflow;
+use domicile_requests::workflow_file::{TargetLocation, Workflow};
 
 /// The data subjects under a legal hold at one target.
 #[derive(Default)]
@@ -41,6 +45,26 @@ fn blocked(cause: &str) -> TargetError {
         FailureReason::Missing,
         format!("erasures are suspended, because {cause}"),
     )
+}
+
+/// Fails if the mounted URL names another location than the one that the operator has compared with those of
+/// other workflows. A changed Secret can reach a worker before the suspension that it causes.
+pub fn check_url(
+    workflow: &Workflow,
+    target: &str,
+    credentials_dir: &Path,
+) -> Result<(), TargetError> {
+    let Some(compared) = workflow.sharing.compared_urls.get(target) else {
+        return Ok(());
+    };
+    let url = read_secret(credentials_dir, files::URL)?;
+    if TargetLocation::from_url(&url) == *compared {
+        return Ok(());
+    }
+    Err(blocked(
+        "the server or database in the target's URL has changed, and another workflow may have legal holds there. The operator \
+         checks that within about two minutes. If the workflow is paused or invalid, resume or correct it",
+    ))
 }
 
 impl HeldSubjects {
@@ -150,6 +174,7 @@ impl HeldSubjects {
 /// A target's connector for the duration of one batch.
 pub struct GuardedConnector<'g> {
     connector: &'g dyn Connector,
+    credentials_dir: &'g Path,
     holds: Result<&'g HeldSubjects, TargetError>,
     accounts: AccountGuard<'g>,
     guards: ErasureGuards<'g>,
@@ -161,6 +186,7 @@ impl<'g> GuardedConnector<'g> {
     #[must_use]
     pub fn new(
         connector: &'g dyn Connector,
+        credentials_dir: &'g Path,
         holds: Result<&'g HeldSubjects, TargetError>,
         accounts: AccountGuard<'g>,
         guards: ErasureGuards<'g>,
@@ -171,6 +197,7 @@ impl<'g> GuardedConnector<'g> {
         };
         Self {
             connector,
+            credentials_dir,
             holds,
             accounts,
             guards,
@@ -220,6 +247,9 @@ impl<'g> GuardedConnector<'g> {
             held: &holds.complete(&allowed),
             ..self.guards
         };
+        // The connector reads the URL again for each call.
+        let (workflow, target) = (self.accounts.workflow, self.accounts.target);
+        check_url(workflow, target, self.credentials_dir)?;
         let mut results = self
             .connector
             .erase_guarded(&allowed, guards)

@@ -497,6 +497,7 @@ impl Worker {
             context,
             workflow: checker.workflow.clone(),
             connector: checker.connector.clone(),
+            credentials_dir: checker.credentials_dir.clone(),
             signals: checker.signals.clone(),
             load_monitor: active.load_monitor.clone(),
             ledger_reachable: active.ledger_reachable.clone(),

@@ -23,6 +23,7 @@ use tracing::{debug, info, warn};
 use super::bisection::FailureScope;
 use super::breaker::MAX_LOGIN_RETRY_INTERVAL;
 use super::clock::BootInstant;
+use super::guards::check_url;
 use super::maintenance;
 use super::metrics::Metrics;
 use super::step_outcome::failure_scope;
@@ -262,9 +263,12 @@ impl RuleChecker {
             resolution: workflow.resolve.as_ref(),
             all_targets: &workflow.targets,
         };
-        checker
+        let findings = checker
             .check(&*self.connector, context, version.as_ref())
-            .await
+            .await?;
+        // The scan of a new database counts only with the tables that other workflows erase there.
+        check_url(&workflow, &self.target.name, &self.credentials_dir)?;
+        Ok(findings)
     }
 
     fn neighbor_tables(&self) -> BTreeSet<String> {

@@ -7,6 +7,7 @@ use domicile::ledger::ActionOutcome;
 use domicile::requests::actions::RequestAction;
 use domicile::requests::model::{FinalOutcome, RequestState};
 use domicile::requests::view::{RequestView, StepState};
+use domicile::requests::workflow_file::TargetLocation;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -137,6 +138,50 @@ async fn open_requests_follow_workflow_changes_and_report_blockers() {
     fixture.workers[0].process.kill();
     fixture.start_workers();
     wait_for_ledger_revision(&fixture, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erasures_wait_until_the_operator_has_compared_a_changed_url() {
+    let targets = json!([shop_target(), cache_target(0)]);
+    let fixture = WorkerFixture::new(1, &targets).await;
+    let mounted = |target: &str| {
+        let file = fixture.dir.path().join(format!("targets-a/{target}/url"));
+        std::fs::read_to_string(file).unwrap()
+    };
+    let write_compared = |shop: &str, cache: &str| {
+        let [shop, cache] = [shop, cache].map(TargetLocation::from_url);
+        let mut config = workflow_config(fixture.ledger_relay.port, &targets);
+        config["sharing"] = json!({"comparedUrls": {"shop": shop, "cache": cache}});
+        let temp_path = fixture.config_path.with_extension("new");
+        std::fs::write(&temp_path, config.to_string()).unwrap();
+        std::fs::rename(&temp_path, &fixture.config_path).unwrap();
+    };
+    // The operator has read another database for the shop, and no Secret for the cache.
+    write_compared(&mounted("shop").replace("/shop", "/former"), "");
+    let (subjects, _) = generate_subjects("moved", 1);
+    let (db, mut redis) = (
+        fixture.shop_admin().await,
+        fixture.connect_redis().await.unwrap(),
+    );
+    seed_data(&db, &mut redis, &subjects[..1]).await;
+    let seeded = count_subject_data(&db, &mut redis, &subjects[0]).await;
+    fixture.start_workers();
+    let requests = submit_to_ledger(&fixture, &parse_targets(&targets), &subjects[..1]).await;
+    let ledger = fixture.ledger_admin().await;
+    wait_until("both targets report the changed URL", async || {
+        let sql = "SELECT DISTINCT target FROM ledger.queue WHERE detail LIKE '%URL has changed%'";
+        ledger.query(sql, &[]).await.unwrap().len() == 2
+    })
+    .await;
+    let remaining = count_subject_data(&db, &mut redis, &subjects[0]).await;
+    assert_eq!(remaining, seeded);
+
+    let [shop, cache] = ["shop", "cache"].map(|name| mounted(name).replace("secret", "former"));
+    write_compared(&shop, &cache);
+    let view = fixture.wait_for_end(&requests).await;
+    assert_eq!(view.state, RequestState::Closed);
+    let remaining = count_subject_data(&db, &mut redis, &subjects[0]).await;
+    assert_eq!(remaining, (0, 0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

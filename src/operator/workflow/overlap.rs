@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::claims::{Claim, Claims, Dataset};
 use super::observe::ObservedState;
+use super::referenced_secrets::compared_urls;
 use crate::common::effective_policy::Problem;
 use crate::common::work_queue::ObjectKey;
 use domicile_api::conditions::reasons;
@@ -151,6 +152,11 @@ fn describe(observed: &ObservedState, own: &Claims, adds_tables: bool) -> DataSh
         overlap: overlap.or(unchecked),
         has_duplicate: overlap.is_some() || has_duplicate_in_namespace(observed, own),
         locations: observed.locations(observed.running_config().as_ref()),
+        compared_urls: compared_urls(
+            &observed.locality().local_part(),
+            &observed.referenced_secrets,
+            &observed.url_locations,
+        ),
         neighbor_tables,
         duplicate_until: None,
     }

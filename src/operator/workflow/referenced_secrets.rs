@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::ByteString;
 
-use super::claims::locations::{Locations, parse_url};
+use super::claims::locations::Locations;
 use domicile_api::RightsWorkflow;
 use domicile_api::rights_desk::DeskSpec;
 use domicile_api::rights_mail::MailSpec;
 use domicile_api::rights_targets::{SecretKeyRef, files};
+use domicile_requests::workflow_file::TargetLocation;
 
 /// The maximum number of a Secret's keys listed in a message.
 const MAX_LISTED_KEYS: usize = 10;
@@ -69,13 +70,30 @@ impl SecretFacts {
             if target.postgresql.is_some() {
                 self.url_databases.extend(UrlDatabase::parse(url));
             }
-            let location = std::str::from_utf8(url).ok().and_then(parse_url);
+            let location = std::str::from_utf8(url)
+                .ok()
+                .and_then(TargetLocation::from_url);
             self.url_locations
                 .extend(location.map(|location| (target.name.clone(), location)));
         }
         let keys = data.map(|data| data.into_keys().collect());
         self.keys.insert(name.to_owned(), keys);
     }
+}
+
+/// Returns the location in the URL of each target whose Secret the operator has read or found missing.
+pub(super) fn compared_urls(
+    workflow: &RightsWorkflow,
+    secrets: &BTreeMap<String, SecretKeys>,
+    locations: &Locations,
+) -> BTreeMap<String, Option<TargetLocation>> {
+    let targets = workflow.spec.targets.iter().filter(|target| {
+        let mut credentials = target.credentials().into_iter();
+        credentials.any(|(file, key)| file == files::URL && secrets.contains_key(&key.name))
+    });
+    targets
+        .map(|target| (target.name.clone(), locations.get(&target.name).cloned()))
+        .collect()
 }
 
 /// Returns the names of the Secrets that the targets, the mail relay, the desk and the portal reference.

@@ -3,6 +3,7 @@
 //! contains no identifiers.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -57,6 +58,7 @@ pub struct ErasureExecutor {
     pub context: Arc<LoopContext>,
     pub workflow: watch::Receiver<Workflow>,
     pub connector: Arc<dyn Connector>,
+    pub credentials_dir: PathBuf,
     pub signals: Arc<CheckerSignals>,
     pub load_monitor: Arc<LoadMonitor>,
     /// Whether the most recent claim of erasures, at any target, reached the ledger.
@@ -122,6 +124,7 @@ impl Executor for ErasureExecutor {
             context: self.context.clone(),
             workflow: self.workflow.clone(),
             connector: new_connector(limits).into(),
+            credentials_dir: self.credentials_dir.clone(),
             signals: self.signals.clone(),
             load_monitor: self.load_monitor.clone(),
             ledger_reachable: self.ledger_reachable.clone(),
@@ -419,6 +422,7 @@ impl ErasureExecutor {
         };
         let connector = GuardedConnector::new(
             &*self.connector,
+            &self.credentials_dir,
             refreshed.map(|()| &self.target_state.holds),
             accounts,
             guards,

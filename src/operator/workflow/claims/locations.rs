@@ -16,29 +16,6 @@ pub type Locations = BTreeMap<String, TargetLocation>;
 /// A URL can state or omit these.
 const DEFAULT_PORTS: [&str; 7] = ["443", "3306", "4222", "5432", "6379", "9200", "27017"];
 
-/// Returns the hosts and the path of a URL, without its credentials and parameters.
-#[must_use]
-pub fn parse_url(url: &str) -> Option<TargetLocation> {
-    let (_, rest) = url.trim().split_once("://")?;
-    let (rest, parameters) = rest.split_once('?').unwrap_or((rest, ""));
-    let address = match rest.rsplit_once('@') {
-        Some((_, address)) => address,
-        // The question mark may be part of a password.
-        None if parameters.contains('@') => return None,
-        None => rest,
-    };
-    let (hosts, path) = address.split_once('/').unwrap_or((address, ""));
-    let database = match path.trim_end_matches('/') {
-        // The default database of Redis.
-        "0" => "",
-        path => path,
-    };
-    Some(TargetLocation {
-        hosts: hosts.split(',').map(str::to_owned).collect(),
-        database: database.to_owned(),
-    })
-}
-
 /// Spells a Service as `NAME.NAMESPACE`, and drops a default port.
 fn normalize_host(address: &str, namespace: &str) -> String {
     let address = address.to_lowercase();
@@ -69,7 +46,7 @@ fn store_hosts(store: &PrivacyDataStore) -> BTreeSet<String> {
 pub struct Locator<'a> {
     pub workflow: &'a RightsWorkflow,
     pub stores: &'a BTreeMap<String, Arc<PrivacyDataStore>>,
-    /// The results of [`parse_url`] for the targets with a readable Secret.
+    /// The results of [`TargetLocation::from_url`] for the targets with a readable Secret.
     pub urls: &'a Locations,
     /// The deployed locations, which apply while a Secret or a store is missing.
     pub deployed: Option<&'a Locations>,
@@ -107,12 +84,12 @@ impl Locator<'_> {
             },
             System::S3(store) => TargetLocation {
                 hosts: match &store.endpoint {
-                    Some(endpoint) => parse_url(endpoint)?.hosts,
+                    Some(endpoint) => TargetLocation::from_url(endpoint)?.hosts,
                     None => ["default.endpoint".to_owned()].into(),
                 },
                 database: store.qualified_name(),
             },
-            System::Webhook(service) => parse_url(&service.erase_url)?,
+            System::Webhook(service) => TargetLocation::from_url(&service.erase_url)?,
             _ => self.urls.get(&target.name)?.clone(),
         };
         let namespace = self.workflow.namespace().unwrap_or_default();
@@ -135,24 +112,5 @@ impl Locator<'_> {
             hosts: [format!("Secret {namespace}/{}/{}", url.name, url.key)].into(),
             database: String::new(),
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn location_has_no_credentials() {
-        for url in [
-            "postgresql://app:secret@db/shop?password=secret",
-            "postgresql://app:se/cr@et@db/shop/",
-        ] {
-            let location = parse_url(url).unwrap();
-            assert_eq!(Vec::from_iter(location.hosts), ["db"]);
-            assert_eq!(location.database, "shop");
-        }
-        assert_eq!(parse_url("postgresql://app:sec?ret@db/shop"), None);
-        assert_eq!(parse_url("host=db password=secret"), None);
     }
 }

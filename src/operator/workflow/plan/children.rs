@@ -127,6 +127,7 @@ pub(super) fn ensure_children(
 fn update_running_config(observed: &ObservedState) -> Option<String> {
     let running = observed.running_config()?;
     let mut config = running.clone();
+    // `compared_urls` stay, because the operator compares only the spec's rules at a new location.
     let sharing = overlap::deployed_sharing(observed);
     config.sharing.overlap = sharing.overlap;
     config.sharing.has_duplicate = sharing.has_duplicate;

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use kube::ResourceExt;
 use serde_json::{Value, from_value, json};
 
-use super::super::claims::locations::parse_url;
 use super::super::claims::registry::ClaimRegistry;
 use super::fake_cluster::FakeCluster;
 use super::{sample_cluster, settled_cluster, workflow_config};
 use domicile_api::conditions::{READY, reasons};
 use domicile_api::labels;
 use domicile_requests::model::{CASCADE_BETWEEN_WORKFLOWS, Finding, Severity, UNCHECKED_DATA_MAP};
-use domicile_requests::workflow_file::{Overlap, table_digest};
+use domicile_requests::workflow_file::{Overlap, TargetLocation, table_digest};
 
 /// Reconciles the workflows in turn, as `w0`, `w1` and so on, and returns their overlaps.
 pub(super) fn reconcile<const N: usize>(
@@ -58,7 +57,7 @@ pub(super) fn workflow_for((place, data): (&str, &str)) -> FakeCluster {
         Some("mysql") => json!({"type": "MySQL", "mysql": sql}),
         Some(_) => json!({"type": "Redis", "redis": {"urlFrom": url_from, "keys": [data]}}),
     };
-    if let Some(location) = parse_url(place) {
+    if let Some(location) = TargetLocation::from_url(place) {
         (target["name"], target["region"]) = (json!("b"), json!("us-west"));
         cluster.observed.url_locations.insert("b".into(), location);
     }
@@ -232,6 +231,22 @@ fn new_url_adds_an_overlap_like_a_new_rule() {
         reconcile([&mut first, &mut second]),
         [Some(Overlap::Added), None]
     );
+}
+
+#[test]
+fn workers_learn_the_compared_url_unless_the_operator_may_not_read_it() {
+    let url = "postgresql://a:b@eu/shop";
+    let mut cluster = workflow_for((url, "customer"));
+    let compared = |cluster: &mut FakeCluster| {
+        cluster.settle();
+        workflow_config(cluster).sharing.compared_urls.remove("b")
+    };
+    assert_eq!(compared(&mut cluster), Some(TargetLocation::from_url(url)));
+    cluster.observed.url_locations.clear();
+    cluster.observed.referenced_secrets = [("sessions".into(), None)].into();
+    assert_eq!(compared(&mut cluster), Some(None));
+    cluster.observed.referenced_secrets.clear();
+    assert_eq!(compared(&mut cluster), None);
 }
 
 pub(super) fn pause(cluster: &mut FakeCluster) {
