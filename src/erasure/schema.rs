@@ -28,6 +28,8 @@ pub struct Schema {
     /// The statement that makes all tables visible, if the login may not see some.
     pub(crate) missing_grant: Option<String>,
     pub(crate) hides_triggers: bool,
+    /// Set in MySQL, whose [version](crate::guards::TargetVersion) has only the address in the URL.
+    pub(crate) server_id: Option<String>,
 }
 
 impl Schema {

@@ -72,6 +72,8 @@ pub struct TargetChecker {
     pub neighbor_tables: BTreeSet<String>,
     /// The tables of a SQL target, as of the last check.
     pub tables: Vec<MappedTable>,
+    /// An identifier of a SQL target's server that only a login reveals, as of the last check.
+    pub server_id: Option<String>,
     pub dependencies: Arc<RuleDependencies>,
     pub accounts: Arc<AccountRules>,
 }
@@ -111,6 +113,8 @@ impl TargetChecker {
             let accounts = AccountRules::new(&reach);
             let tables = check_schema(&reach, context, &rules, &mut findings);
             findings.extend(neighbors::check_cascades(&reach, &neighbor_tables));
+            let server_id = schema.server_id.clone();
+            self.server_id = server_id.or_else(|| Some(version?.system.clone()));
             self.tables = tables;
             self.dependencies = Arc::new(dependencies);
             self.accounts = Arc::new(accounts);

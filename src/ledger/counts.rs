@@ -156,6 +156,9 @@ pub struct LedgerCounts {
     /// The digest of the rules that the findings are about, for each target that has been checked.
     #[serde(default)]
     pub checked: BTreeMap<String, String>,
+    /// The hashes of what workers passed to [`Ledger::report_server`], by target name.
+    #[serde(default)]
+    pub servers: BTreeMap<String, String>,
     #[serde(default)]
     pub scans: Vec<ScanStatus>,
     /// The targets whose residual copies are past their date, each with the cause and the remedy.

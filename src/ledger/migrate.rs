@@ -98,6 +98,7 @@ const MIGRATIONS: &[Migration] = &[
     (64, "unresolved_access", include_str!("migrations/0064_unresolved_access.sql")),
     (65, "submitters", include_str!("migrations/0065_submitters.sql")),
     (66, "rule_sets", include_str!("migrations/0066_rule_sets.sql")),
+    (67, "target_servers", ""),
 ];
 
 /// The schema version that this release installs. The release cannot use an older schema.

@@ -97,6 +97,13 @@ impl Ledger {
         Ok(())
     }
 
+    /// Records the `id` of a SQL target's server, which proves the workers' access to other workflows. It has a
+    /// name of its own, because it can change with a failover, after which no step needs to be repeated.
+    pub async fn report_server(&self, target: &str, id: &str) -> Result<(), LedgerError> {
+        self.report_system(&format!("{target}/server"), "", id, false)
+            .await
+    }
+
     /// Reports a failure (reason code and detail) of a whole target, as observed from `region`. The
     /// target's steps show the failure until `ttl` expires. `None` reports that the target is
     /// healthy.

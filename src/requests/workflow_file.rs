@@ -137,6 +137,10 @@ pub struct DataSharing {
     /// The tables that other workflows erase in the database of a SQL target, by target name. Each is a
     /// schema and a [`table_digest`].
     pub neighbor_tables: BTreeMap<String, BTreeSet<String>>,
+    /// The other namespaces whose workers have logged in to the server of a SQL target, by target name. Only the
+    /// operator reads them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub verified_namespaces: BTreeMap<String, BTreeSet<String>>,
     /// Until when another workflow, which left no legal holds, accepted opt-outs for the same data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub duplicate_until: Option<Timestamp>,

@@ -195,6 +195,10 @@ impl RuleChecker {
             self.signals.accounts.send_replace(checker.accounts.clone());
             let is_identified =
                 (is_scanned || version.is_some()) && self.report_system(version.as_ref()).await;
+            if let Some(id) = &checker.server_id {
+                let result = self.ledger.report_server(&self.target.name, id).await;
+                self.record_call_result("report", &result);
+            }
             if !is_scanned && !has_data_map {
                 // Unblock the loops, so that the waiting steps report the error immediately.
                 self.rules_checked.send_replace(true);

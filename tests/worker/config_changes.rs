@@ -387,6 +387,20 @@ async fn ends_unknown_subject_as_no_match_and_erases_table_added_late() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn worker_reports_the_server_of_a_sql_target() {
+    let fixture = WorkerFixture::new(1, &json!([shop_target()])).await;
+    fixture.start_workers();
+    let (ledger, shop) = (fixture.ledger_admin().await, fixture.shop_admin().await);
+    let sql = "SELECT encode(sha256((system_identifier || '/shop')::bytea), 'hex') FROM pg_control_system()";
+    let expected: String = shop.query_one(sql, &[]).await.unwrap().get(0);
+    wait_until("the operator can read the server's hash", async || {
+        let sql = "SELECT WHERE observer.omissions() #>> '{servers,shop}' = $1";
+        ledger.query(sql, &[&expected]).await.unwrap().len() == 1
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn worker_reports_changes_of_residue_days() {
     let fixture = WorkerFixture::new(1, &json!([shop_target()])).await;
     fixture.start_workers();

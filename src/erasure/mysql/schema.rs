@@ -90,6 +90,7 @@ impl MySqlConnector {
             default_schema,
             is_mysql: true,
             hides_triggers: self.hides_triggers(connection).await?,
+            server_id: Some(connection.server_variables().await?.id()),
         })
     }
 }

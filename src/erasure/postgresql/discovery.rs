@@ -94,6 +94,7 @@ impl PostgreSqlConnector {
             is_mysql: false,
             missing_grant: None,
             hides_triggers: false,
+            server_id: None,
         };
         schema.sort_tables();
         Ok(schema)

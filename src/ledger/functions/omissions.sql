@@ -211,12 +211,15 @@ $$;
 -- Returns, for the workflow's status, the number of requests that unaccepted omissions block (`held`, unrelated to
 -- legal holds), and all `findings` of current targets. An accepted omission has its justification in `accepted`.
 -- `checked` has the rules digest of each target that a worker has checked since its rules last changed.
+-- `servers` has the hash of the server's identifier for each SQL target to which a worker has logged in.
 CREATE OR REPLACE FUNCTION observer.omissions() RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
         'held', (SELECT count(*) FROM ledger.request r WHERE r.blocked_by_omission),
         'checked', (SELECT coalesce(jsonb_object_agg(t.name, t.rules), '{}') FROM ledger.target t
                     WHERE EXISTS (SELECT FROM ledger.finding f WHERE f.target = t.name AND f.scanned_at >= t.rules_changed_at)),
+        'servers', (SELECT coalesce(jsonb_object_agg(t.name, s.identity), '{}')
+                    FROM ledger.target t JOIN ledger.target_system s ON s.target = t.name || '/server'),
         'scans', shared.content_scans(),
         'findings', coalesce((SELECT jsonb_agg(jsonb_build_object('target', f.target, 'region', f.region) || entry.item
                                                || CASE WHEN o.accepted IS NULL THEN '{}'

@@ -173,6 +173,8 @@ pub struct Claims {
     pub overlap: Option<Overlap>,
     /// Whether workers have stopped erasing because a foreign key leads to another workflow's tables.
     pub has_cascade: bool,
+    /// The servers to which workers have logged in, by target name. A URL does not reveal these values.
+    pub servers: BTreeMap<String, String>,
 }
 
 impl Claims {

@@ -65,6 +65,8 @@ pub struct LedgerSummary {
     pub findings: BTreeSet<(String, Finding)>,
     /// The digest of the rules that workers have checked, by target name.
     pub checked_rules: BTreeMap<String, String>,
+    /// The hash of the identifier of each SQL target's server, by target name.
+    pub servers: BTreeMap<String, String>,
     /// The regions whose workers found omissions (personal data that no erasure rule covers).
     /// `None` if no request is blocked by an omission.
     pub omission_regions: Option<BTreeSet<String>>,
@@ -126,6 +128,7 @@ impl From<&LedgerCounts> for LedgerSummary {
             }),
             pending_targets: pending.map(|s| s.target.clone()).collect(),
             checked_rules: counts.checked.clone(),
+            servers: counts.servers.clone(),
             overdue_residue: counts.overdue_residue.clone(),
             revision: None,
             rules_digests: None,

@@ -641,12 +641,14 @@ impl ObservedState {
     pub fn claims(&self) -> Claims {
         let running = self.running_config();
         let locations = self.locations(running.as_ref());
-        let mut findings = self.ledger.summary().into_iter().flat_map(|s| &s.findings);
+        let summary = self.ledger.summary();
+        let mut findings = summary.into_iter().flat_map(|s| &s.findings);
         let record = self.keys.as_ref().and_then(|keys| keys.ledger.as_ref());
         Claims {
             recorded: record.map(LedgerRecord::claims).unwrap_or_default(),
             former: record.map(LedgerRecord::former_claims).unwrap_or_default(),
             has_cascade: findings.any(|(_, finding)| finding.name() == CASCADE_BETWEEN_WORKFLOWS),
+            servers: summary.map(|s| s.servers.clone()).unwrap_or_default(),
             ..Claims::new(&self.workflow, &locations, running.as_ref())
         }
     }

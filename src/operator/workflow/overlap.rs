@@ -99,31 +99,59 @@ pub fn pending_check(observed: &ObservedState) -> Option<&'static str> {
              workflows. If this persists, see the TargetsReady condition",
         );
     }
-    // The workflow of another namespace never stops for this one.
+    // The workflow of another namespace may never stop for this one.
     let neighbors = &observed.neighbors;
     let is_mutual = neighbors.keys().all(|key| observed.is_in_namespace(&key.0))
         && neighbors.values().any(|other| other.has_cascade);
     (observed.claims().has_cascade && !is_mutual).then_some(
         "erasures and new legal holds wait, because a foreign key links the tables of this workflow to those of another one that \
-         keeps erasing. The TargetsReady condition has the remedy",
+         may keep erasing. The TargetsReady condition has the remedy",
     )
 }
 
-/// A URL proves no access to a database, so the claims of other namespaces can stop only new rules.
+type NamesByTarget = BTreeMap<String, BTreeSet<String>>;
+
+/// Returns the other namespaces whose workers have reported the same server as the workflow's own. A namespace
+/// stays verified, because a ledger can be unreachable, and a failover changes the identifier of a MySQL server.
+fn verified_namespaces(observed: &ObservedState, own: &Claims) -> NamesByTarget {
+    let running = observed.running_config();
+    let mut verified = running
+        .map(|running| running.sharing.verified_namespaces)
+        .unwrap_or_default();
+    verified.retain(|target, _| own.all().any(|claim| claim.target == *target));
+    for ((namespace, _), neighbor) in &observed.neighbors {
+        for (target, server) in &own.servers {
+            let has_access = |other: &Claim| neighbor.servers.get(&other.target) == Some(server);
+            if !observed.is_in_namespace(namespace) && neighbor.deployed.iter().any(has_access) {
+                let namespaces = verified.entry(target.clone()).or_default();
+                namespaces.insert(namespace.clone());
+            }
+        }
+    }
+    verified
+}
+
+/// A URL proves no access to a database, so the claims of an unverified namespace can stop only new rules.
 fn neighbor_tables(
     observed: &ObservedState,
     own: &Claims,
+    verified: &NamesByTarget,
     has_new_rules: bool,
-) -> BTreeMap<String, BTreeSet<String>> {
-    let mut tables = BTreeMap::<String, BTreeSet<String>>::new();
-    for (key, neighbor) in &observed.neighbors {
-        let others = match has_new_rules {
-            true => Vec::from_iter(neighbor.all()),
-            false if observed.is_in_namespace(&key.0) => Vec::from_iter(neighbor.established()),
-            false => continue,
-        };
-        for other in others.into_iter().filter(|claim| claim.is_sql) {
-            for claim in own.desired.iter().filter(|c| c.has_same_system(other)) {
+) -> NamesByTarget {
+    let mut tables = NamesByTarget::new();
+    for ((namespace, _), neighbor) in &observed.neighbors {
+        for claim in &own.desired {
+            let is_trusted = observed.is_in_namespace(namespace)
+                || verified
+                    .get(&claim.target)
+                    .is_some_and(|namespaces| namespaces.contains(namespace));
+            let others = match has_new_rules {
+                true => Vec::from_iter(neighbor.all()),
+                false if is_trusted => Vec::from_iter(neighbor.established()),
+                false => continue,
+            };
+            let others = others.into_iter();
+            for other in others.filter(|other| other.is_sql && claim.has_same_system(other)) {
                 let names = other.datasets.iter().map(Dataset::conceal);
                 tables
                     .entry(claim.target.clone())
@@ -145,7 +173,8 @@ fn has_duplicate_in_namespace(observed: &ObservedState, own: &Claims) -> bool {
 
 fn describe(observed: &ObservedState, own: &Claims, adds_tables: bool) -> DataSharing {
     let has_new_rules = adds_tables || pending_check(observed).is_some();
-    let neighbor_tables = neighbor_tables(observed, own, has_new_rules);
+    let verified_namespaces = verified_namespaces(observed, own);
+    let neighbor_tables = neighbor_tables(observed, own, &verified_namespaces, has_new_rules);
     let unchecked = (has_new_rules && !neighbor_tables.is_empty()).then_some(Overlap::Unchecked);
     let overlap = find_conflict(observed, own).map(|conflict| conflict.overlap);
     DataSharing {
@@ -158,6 +187,7 @@ fn describe(observed: &ObservedState, own: &Claims, adds_tables: bool) -> DataSh
             &observed.url_locations,
         ),
         neighbor_tables,
+        verified_namespaces,
         duplicate_until: None,
     }
 }

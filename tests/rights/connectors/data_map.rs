@@ -121,6 +121,34 @@ async fn foreign_key_between_the_tables_of_two_workflows_blocks_erasures() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_cascade_is_no_omission_but_both_workflows_read_the_same_server_id() {
+    let schema = "CREATE TABLE users (id int PRIMARY KEY); CREATE TABLE ticket (id int PRIMARY KEY, user_id int)";
+    let key =
+        "ALTER TABLE ticket ADD FOREIGN KEY (user_id) REFERENCES users (id) ON DELETE CASCADE";
+    let rules = |table: &str| format!("erase: [{{table: {table}, where: {{id: userId}}}}]");
+    for fixture in SqlFixture::both(schema).await {
+        fixture.execute(key).await;
+        assert_eq!(fixture.findings(&rules("users")).await, "");
+        let mut ids = Vec::new();
+        for table in ["users", "ticket"] {
+            let (target, _) = fixture.target(&rules(table));
+            let context = TargetContext {
+                target: &target,
+                resolution: None,
+                all_targets: &[],
+            };
+            let (connector, mut checker) = (fixture.connector(&target), TargetChecker::default());
+            let version = connector.read_version().await.unwrap();
+            let check = checker.check(&*connector, context, version.as_ref());
+            check.await.unwrap();
+            ids.push(checker.server_id.unwrap());
+        }
+        assert_eq!(ids[0], ids[1]);
+        assert!(!fixture.url().contains(&ids[0]), "{ids:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reports_the_table_that_a_mysql_trigger_fills() {
     let schema = "CREATE TABLE users (id int PRIMARY KEY, nick text); CREATE TABLE `Old Rows` (what text);
         CREATE TRIGGER keep AFTER DELETE ON users FOR EACH ROW INSERT IGNORE INTO `Old Rows` VALUES (OLD.nick)";

@@ -161,7 +161,7 @@ fn is_significant_change(before: &LedgerState, after: &LedgerState) -> bool {
                     without_details(t.partially_failing),
                 ),
                 (t.retired, t.findings, t.revision, t.overdue_residue),
-                (t.rules_digests, t.checked_rules, t.sync_error),
+                (t.rules_digests, t.checked_rules, t.servers, t.sync_error),
                 (t.last_hold_at, t.last_active_hold_at),
             )
         });

@@ -132,6 +132,7 @@ fn update_running_config(observed: &ObservedState) -> Option<String> {
     config.sharing.overlap = sharing.overlap;
     config.sharing.has_duplicate = sharing.has_duplicate;
     config.sharing.neighbor_tables = sharing.neighbor_tables;
+    config.sharing.verified_namespaces = sharing.verified_namespaces;
     // These are unknown while the ledger's store is missing.
     config.sharing.duplicate_until =
         ledger_identity::duplicate_until(observed).or(running.sharing.duplicate_until);

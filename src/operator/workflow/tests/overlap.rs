@@ -162,6 +162,28 @@ fn workflow_in_another_namespace_overlaps_but_learns_no_table_names() {
     }
 }
 
+#[test]
+fn tables_of_another_namespace_count_once_its_workers_have_logged_in_to_the_server() {
+    let url = "postgresql://a@db.example/shop";
+    let [mut first, mut second] = [(url, "customer"), (url, "ticket")].map(workflow_for);
+    second.update_workflow(|w| w.metadata.namespace = Some("other".into()));
+    first.ledger.servers.insert("b".into(), "shop".into());
+    for (server, is_verified) in [("guess", false), ("shop", true), ("promoted", true)] {
+        second.ledger.servers.insert("b".into(), server.into());
+        reconcile([&mut first, &mut second]);
+        assert_eq!(reconcile([&mut first, &mut second]), [None, None]);
+        for (cluster, table) in [(&first, "ticket"), (&second, "customer")] {
+            let mut tables = workflow_config(cluster).sharing.neighbor_tables;
+            let expected = [format!("public.{}", table_digest(table))].into();
+            assert_eq!(
+                tables.remove("b"),
+                is_verified.then_some(expected),
+                "{server}"
+            );
+        }
+    }
+}
+
 fn report_omission(cluster: &mut FakeCluster, name: Option<&str>) {
     let target = &cluster.observed.workflow.spec.targets[0].name;
     let finding = name.map(|name| Finding::new(Severity::Omission, "").with_object(name));
