@@ -27,6 +27,8 @@ use domicile_erasure::connector::ConnectorLimits;
 use domicile_erasure::guards::{ErasureGuards, held_data_error};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
+/// Keeps a request below 1 MiB, which is the default limit of common proxies.
+const VERSIONS_PER_DELETION: usize = 1_000;
 /// Consecutive attempts without progress after which the erasure fails.
 const MAX_STALLED_ATTEMPTS: u32 = 3;
 /// Delay per stalled attempt before retrying documents that were updated concurrently.
@@ -137,7 +139,11 @@ impl RuleEraser<'_> {
             self.update_versions(&union.filter, &script, &versions)
                 .await?
         } else {
-            self.client.delete_versions(index, &versions).await?
+            let mut total = WriteResult::default();
+            for chunk in versions.chunks(VERSIONS_PER_DELETION) {
+                total.absorb(self.client.delete_versions(index, chunk).await?);
+            }
+            total
         };
         Ok(Attempt::Written(result))
     }
@@ -164,8 +170,7 @@ impl RuleEraser<'_> {
                 .client
                 .update_by_query(index, &query, script, chunk.len() as u64, primary_only)
                 .await?;
-            total.conflicts += result.conflicts;
-            total.failure = total.failure.or(result.failure);
+            total.absorb(result);
         }
         Ok(total)
     }

@@ -23,6 +23,13 @@ pub struct WriteResult {
     pub failure: Option<TargetError>,
 }
 
+impl WriteResult {
+    pub fn absorb(&mut self, later: Self) {
+        self.conflicts += later.conflicts;
+        self.failure = self.failure.take().or(later.failure);
+    }
+}
+
 /// One page of a scroll search.
 pub struct ScrollPage {
     pub scroll_id: String,
