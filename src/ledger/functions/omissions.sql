@@ -88,8 +88,7 @@ END
 $$;
 
 -- Returns the omissions of one erasure step: the tables whose rule was added after the step had erased the link to their
--- rows. They block only that request, and are accepted like any other omission. After a rename, the step under the new
--- name reports those that remain.
+-- rows. They block only that request, and are accepted like any other omission.
 CREATE OR REPLACE FUNCTION ledger.late_rule_omissions(target_name text, evidence jsonb) RETURNS TABLE (name text, detail text, accepted jsonb)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT late.name, format(
@@ -101,7 +100,6 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     FROM jsonb_array_elements_text(evidence -> 'lateRules') AS t (table_name)
     CROSS JOIN LATERAL (SELECT 'unlinked rows of ' || t.table_name) late (name)
     LEFT JOIN ledger.acceptance a ON a.target = target_name AND a.omission = late.name
-    WHERE NOT (ledger.is_retired_target(target_name) AND EXISTS (SELECT FROM ledger.target heir WHERE ledger.is_same_system(heir.name, target_name)))
 $$;
 
 -- Returns whether such an omission blocks a request. Under changed rules, the step has to be repeated first.
@@ -126,7 +124,11 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
             'about', o.name, 'accepted', o.accepted, 'detail', CASE WHEN o.accepted IS NULL THEN o.detail END)) ORDER BY o.name)
         FROM (SELECT known.name, known.detail, known.accepted FROM ledger.omission known WHERE known.target = s.item ->> 'target'
               UNION ALL
-              SELECT * FROM ledger.late_rule_omissions(s.item ->> 'target', s.item -> 'evidence') WHERE s.item -> 'evidence' ? 'lateRules') o) AS o (listed)
+              SELECT * FROM ledger.late_rule_omissions(s.item ->> 'target', s.item -> 'evidence')
+              -- After a rename, the step under the new name reports those that remain.
+              WHERE s.item -> 'evidence' ? 'lateRules' AND NOT (ledger.is_retired_target(s.item ->> 'target') AND EXISTS (
+                  SELECT FROM ledger.target heir
+                  WHERE heir.since > (s.item ->> 'finished_at')::timestamptz AND ledger.is_same_system(heir.name, s.item ->> 'target')))) o) AS o (listed)
 $$;
 
 -- Stores the findings of a worker's coverage scan of a target. `digest` identifies the scanned rules. Returns false,

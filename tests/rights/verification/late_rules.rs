@@ -108,6 +108,12 @@ async fn late_rule_is_detected_across_renames_of_the_target() {
         let remedy = request["heldUp"]["detail"].as_str().unwrap();
         assert!(remedy.contains(&format!("target: {name},")), "{remedy}");
     }
+    // A target that is older than a step has not taken over its omissions.
+    let step = json!({"target": "shop", "state": "done", "finished_at": "infinity", "evidence": {"lateRules": ["t"]}});
+    let listed = format!(
+        "SELECT FROM ledger.with_omissions('[{step}]') o WHERE o::text LIKE '%unlinked rows of t%'"
+    );
+    clinic.wait_for_row(&listed).await;
 
     clinic.change(&app, &complete("where: {owner: customerId}"));
     let request = clinic.wait_for_state(&id, "closed").await.unwrap();
