@@ -1,6 +1,7 @@
 //! Tests failover among three instances, which elect a primary without the operator or the API
 //! server. Also provides helpers for other failover tests.
 
+mod liveness;
 mod relay;
 
 use std::time::{Duration, Instant};
