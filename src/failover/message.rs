@@ -298,7 +298,8 @@ pub enum Effect<I: VoterId> {
     EnforceQuorum(SyncQuorum<I>),
     /// Promotes PostgreSQL under the enforced quorum. Completes with [`Event::Promoted`].
     Promote,
-    /// Extends the lease during which PostgreSQL may accept writes.
+    /// Sets the end of the lease during which PostgreSQL may accept writes. It moves back when a
+    /// second voter joins.
     ExtendLease {
         /// The expiry time, on the boot-time clock.
         until: Millis,

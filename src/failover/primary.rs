@@ -20,6 +20,9 @@ use super::types::{Configuration, Lsn, Millis, SyncQuorum, Term, VoterId};
 
 /// The number of recent heartbeats whose send times are retained.
 const MAX_TRACKED_HEARTBEATS: usize = 64;
+/// The lease of a primary that is the only voter: a century. No other instance can be elected, so
+/// an expiry would only end the clients' sessions.
+const SOLE_VOTER_LEASE: Millis = 100 * 365 * 24 * 3_600_000;
 
 impl<I: VoterId> PrimaryState<I> {
     /// Creates the state of an election winner. The voters in `accepted` have accepted the proposal
@@ -70,6 +73,10 @@ impl<I: VoterId> PrimaryState<I> {
         self.witness_has_configuration = false;
         self.configuration_first_seq = self.next_seq;
         self.next_heartbeat_at = 0;
+    }
+
+    fn is_sole_voter(&self) -> bool {
+        self.committed.voters.len() == 1 && self.proposed().is_none_or(|c| c.voters.len() == 1)
     }
 
     /// Returns whether to send the witness a heartbeat, which costs a write. There are two reasons:
@@ -159,10 +166,12 @@ impl<I: VoterId> Node<I> {
         self.send_heartbeats(now);
         self.tick_renewal(now);
         self.tick_reconfiguration(now);
+        // Proposing a second voter limits the lease.
+        self.renew_lease(now);
     }
 
-    /// Extends the lease as far as the majority's acknowledgments allow. Returns whether the lease
-    /// is still valid.
+    /// Sets the lease to what the majority's acknowledgments allow. Returns whether the lease is
+    /// still valid.
     pub(super) fn renew_lease(&mut self, now: Millis) -> bool {
         let lease = if self.has_mutation(Mutation::LeaseTooLong) {
             self.timing.detection_timeout * 2
@@ -175,13 +184,18 @@ impl<I: VoterId> Node<I> {
         let Some(primary) = self.primary_or_promoting_mut() else {
             return false;
         };
+        let lease = match primary.is_sole_voter() {
+            true => SOLE_VOTER_LEASE,
+            false => lease,
+        };
         let mut acked_at = primary.majority_ack_time(&me, now, &primary.committed, None);
         // Once a configuration has been proposed, an election can be based on either one.
         if let Some(proposed) = primary.proposed() {
             acked_at = acked_at.min(primary.majority_ack_time(&me, now, proposed, None));
         }
         let until = acked_at + lease;
-        if until > primary.lease_expiry + min_extension && now < until {
+        let is_shortened = primary.lease_expiry > now + lease;
+        if (until > primary.lease_expiry + min_extension || is_shortened) && now < until {
             primary.lease_expiry = until;
             self.effects.push(Effect::ExtendLease { until });
         }

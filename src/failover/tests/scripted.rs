@@ -2,5 +2,6 @@
 
 mod candidates;
 mod fixtures;
+mod sole_voter;
 mod switchover;
 mod voters;

@@ -86,10 +86,13 @@ impl Agent {
         let remaining = request.remaining(Timestamp::now())?;
         let now = boottime_ms();
         let lease = self.postgres.server.lease_deadline();
+        let longest_lease = now + self.directory.timing().lease_duration;
+        // A sole voter survives a hang, but a simulated loss must end its sessions too.
+        let lease = lease.filter(|until| request.sessions_hang || *until <= longest_lease);
         Some(ActiveFreeze {
             request,
             until: now + u64::try_from(remaining.as_millis()).ok()?,
-            lease_until: lease.unwrap_or(now + self.directory.timing().lease_duration),
+            lease_until: lease.unwrap_or(longest_lease),
             canceled: false,
             watchdog_armed: false,
             killed: false,
@@ -166,7 +169,7 @@ impl Agent {
                 self.arm_watchdog_if_suspended(freeze, processes, &process_tree);
                 Ok(())
             }
-            FreezeStep::Resume => return self.resume_postgres(freeze, &mut process_tree),
+            FreezeStep::Resume => return self.resume_postgres(&mut process_tree),
             FreezeStep::Kill => {
                 self.kill_frozen_postgres(freeze, &process_tree).await;
                 Ok(())
@@ -199,12 +202,11 @@ impl Agent {
     }
 
     /// Resumes PostgreSQL under its previous lease. Returns whether that succeeded.
-    fn resume_postgres(&mut self, freeze: &ActiveFreeze, process_tree: &mut ProcessTree) -> bool {
+    fn resume_postgres(&mut self, process_tree: &mut ProcessTree) -> bool {
         // Update the watchdog first: once a primary resumes, only the watchdog would stop it in
         // time.
-        if self.postgres.server.lease_deadline().is_some() {
-            self.lease_guard
-                .extend(process_tree.postmaster(), freeze.lease_until);
+        if let Some(until) = self.postgres.server.lease_deadline() {
+            self.lease_guard.extend(process_tree.postmaster(), until);
         } else {
             self.lease_guard.release();
         }
