@@ -6,6 +6,7 @@
 //! - `inputs`: translates messages from peers and from the instance manager
 //! - `envelope`, `voter_ids`: the formats of peer messages and of voter IDs
 //! - `polls`: polls PostgreSQL's replication state
+//! - `hang_detector`: tells a hanging PostgreSQL from a busy one
 //! - `requests`: handles requests for a switchover, a forced promotion or fencing
 //! - `desired_configuration`: derives which instances should vote and may be elected
 //! - `effects`: executes the effects
@@ -39,6 +40,7 @@ mod enforce_quorum;
 mod envelope;
 mod failover_tracker;
 mod freeze;
+mod hang_detector;
 mod inputs;
 mod lease_guard;
 mod operations;

@@ -4,6 +4,8 @@
 //! A detach (stopping the WAL receiver, or PostgreSQL on a primary) or a termination is never
 //! abandoned, and its completion is always reported to the state machine.
 
+use std::time::Instant;
+
 use tracing::{debug, error, warn};
 
 use super::Agent;
@@ -99,19 +101,16 @@ impl Agent {
         }
         // The session may be the cause, so use a new one next time.
         self.postgres.reset_session();
-        // The next attempt, change or poll retries. A primary that stays unresponsive for too long
-        // is treated as dead.
+        // The next attempt, change or poll retries. A primary that hangs is treated as dead.
         let serving = self.node.serving_configuration().is_some();
-        if operation == FailedOperation::Promote
-            || (serving && self.polls.time_since_response() >= self.unresponsive_timeout())
-        {
+        if operation == FailedOperation::Promote || (serving && self.detect_hang()) {
             let term = self.node.persistent_state().promised;
             if operation == FailedOperation::Promote {
                 error!(term, error, "stopping PostgreSQL: promotion failed");
             } else {
                 error!(
                     term,
-                    unresponsive_for = ?self.polls.time_since_response(),
+                    unresponsive_for = ?self.polls.hang_detector.unresponsive_for(Instant::now()),
                     "stopping PostgreSQL on this primary: it is not responding to status queries"
                 );
             }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use super::hang_detector::HangDetector;
 use super::operations::Operation;
 use super::postgres::ReplicationStatus;
 use super::{Agent, BUSY_TICK_INTERVAL};
@@ -18,7 +19,7 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// State that is kept between polls.
 pub(super) struct PollState {
     last_poll_at: Option<Instant>,
-    last_response_at: Instant,
+    pub(super) hang_detector: HangDetector,
     streaming_since: BTreeMap<String, Instant>,
 }
 
@@ -26,7 +27,7 @@ impl PollState {
     pub(super) fn new() -> Self {
         Self {
             last_poll_at: None,
-            last_response_at: Instant::now(),
+            hang_detector: HangDetector::new(Instant::now()),
             streaming_since: BTreeMap::new(),
         }
     }
@@ -42,11 +43,7 @@ impl PollState {
     }
 
     pub(super) fn record_response(&mut self) {
-        self.last_response_at = Instant::now();
-    }
-
-    pub(super) fn time_since_response(&self) -> Duration {
-        self.last_response_at.elapsed()
+        self.hang_detector = HangDetector::new(Instant::now());
     }
 
     /// Records which standbys are streaming, and returns the flush LSN and streaming duration of
@@ -128,9 +125,8 @@ impl Agent {
                     (false, false) => IDLE_POLL_INTERVAL,
                 };
                 // Limit the query's duration, so that a hanging PostgreSQL is detected in time.
-                let remaining = self
-                    .unresponsive_timeout()
-                    .saturating_sub(self.polls.time_since_response());
+                let detector = &self.polls.hang_detector;
+                let remaining = detector.remaining(Instant::now(), self.unresponsive_timeout());
                 let timeout = remaining.max(Duration::from_millis(500));
                 Some((Operation::QueryStandbys(timeout), interval))
             }
@@ -138,8 +134,17 @@ impl Agent {
         }
     }
 
-    /// Returns how long a primary's PostgreSQL may be unresponsive before it is treated as dead.
-    pub(super) fn unresponsive_timeout(&self) -> Duration {
+    /// Records a failed query on the primary, and returns whether PostgreSQL hangs.
+    pub(super) fn detect_hang(&mut self) -> bool {
+        let tree = self.postgres.server.process_tree();
+        let is_busy = tree.is_some_and(|mut tree| tree.is_busy());
+        let timeout = self.unresponsive_timeout();
+        let detector = &mut self.polls.hang_detector;
+        detector.record_failure(Instant::now(), is_busy, timeout)
+    }
+
+    /// Returns how long a primary's PostgreSQL may be unresponsive without being busy.
+    fn unresponsive_timeout(&self) -> Duration {
         self.directory.io_timeout() * 2
     }
 }

@@ -95,6 +95,15 @@ impl ProcessTree {
         Ok(live)
     }
 
+    /// Returns whether a process is running or waiting for a CPU, and the postmaster is not
+    /// suspended.
+    pub fn is_busy(&mut self) -> bool {
+        let has_state =
+            |process: &ProcessId, state| process.stat().is_some_and(|s| s.state == state);
+        let live = self.live_processes().unwrap_or_default();
+        !has_state(&self.postmaster, 'T') && live.iter().any(|process| has_state(process, 'R'))
+    }
+
     fn scan(&self) -> io::Result<BTreeSet<ProcessId>> {
         let processes = procfs::list_processes()?;
         // Match by parent only while the PID is still the postmaster's. A zombie's children are
@@ -249,6 +258,31 @@ mod tests {
         tree.postmaster().signal(Signal::SIGSTOP).unwrap();
         stop_immediately(&mut tree, TEST_TIMEOUT).await.unwrap();
         assert!(before.iter().all(|p| !p.is_alive()));
+        child.wait().unwrap();
+    }
+
+    #[tokio::test]
+    async fn is_busy_only_while_a_process_runs_under_an_active_postmaster() {
+        let script = "read line; while :; do :; done & wait";
+        let mut shell = Command::new("sh");
+        let child = shell.args(["-c", script]).stdin(Stdio::piped()).spawn();
+        let mut child = child.unwrap();
+        let postmaster = ProcessId::from_pid(child.id()).unwrap();
+        let mut tree = ProcessTree::new(postmaster);
+        let mut wait_for = |is_busy: bool, process_count: usize| {
+            let deadline = Instant::now() + TEST_TIMEOUT;
+            while tree.live_processes().unwrap().len() != process_count || tree.is_busy() != is_busy
+            {
+                assert!(Instant::now() < deadline, "is_busy never became {is_busy}");
+                std::thread::yield_now();
+            }
+        };
+        wait_for(false, 1);
+        drop(child.stdin.take());
+        wait_for(true, 2);
+        postmaster.signal(Signal::SIGSTOP).unwrap();
+        wait_for(false, 2);
+        kill_all(&mut tree, TEST_TIMEOUT).await.unwrap();
         child.wait().unwrap();
     }
 
