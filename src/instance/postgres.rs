@@ -10,6 +10,7 @@
 //! - `process_state`: the server's state that `manager` and `agent` share
 //! - `process_tree`: finds and kills all processes of a server
 //! - `process_kind`: recognizes WAL receivers and other children of the postmaster
+//! - `priority`: lowers the CPU priority of the clients' backends
 //! - `freeze`: suspends and resumes a server
 //! - `watchdog`: kills a primary whose lease has expired
 //! - `procfs`: reads `/proc`
@@ -51,6 +52,7 @@ pub mod logins;
 pub mod logs;
 pub(crate) mod peer_session;
 pub mod postmaster;
+pub mod priority;
 pub mod process_kind;
 pub mod process_state;
 pub mod process_tree;

@@ -40,6 +40,7 @@ mod logical_slots;
 mod minio;
 mod multi_cluster;
 mod multi_cluster_backups;
+mod overload;
 mod parameters;
 mod pooler_failover;
 mod pooler_sessions;

@@ -13,13 +13,13 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use jiff::Timestamp;
 use nix::fcntl::{FcntlArg, fcntl};
-use rustix::process::{Pid, setpriority_process};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{ArchiveArgs, STATEMENT_TIMEOUT, lineage, memory, parse_reported_lsn};
+use crate::postgres::priority::{WORKLOAD_NICENESS, set_niceness};
 use crate::postgres::session::Session;
-use crate::postgres::{binaries, jobs, postmaster};
+use crate::postgres::{binaries, jobs};
 use domicile_api::names;
 use domicile_backup::base_backup::BaseBackup;
 use domicile_backup::bucket::BackupBucket;
@@ -37,9 +37,6 @@ use domicile_shared::progress::ProgressMeter;
 
 /// Number of chunks that are uploaded concurrently.
 const UPLOAD_CONCURRENCY: usize = 4;
-/// Nice value for reading and compressing. Under CPU contention, the backup gets a tenth of the
-/// share of a PostgreSQL process.
-const NICENESS: i32 = postmaster::NICENESS + 10;
 /// Size of the pipe from `pg_basebackup`. This is the maximum for an unprivileged process.
 const PIPE_BUFFER_BYTES: i32 = 1 << 20;
 /// Number of bytes to keep from the start of the tar stream. It begins with `backup_label`, which
@@ -176,7 +173,7 @@ async fn upload_backup(
         .stderr(Stdio::piped());
     let mut child = command.spawn()?;
     // PostgreSQL sends no faster than this process reads, so the lower priority throttles it too.
-    lower_cpu_priority(child.id());
+    set_niceness(child.id(), WORKLOAD_NICENESS);
     let stdout = child
         .stdout
         .take()
@@ -203,7 +200,7 @@ async fn upload_backup(
     std::thread::Builder::new()
         .name("base-backup".to_owned())
         .spawn(move || {
-            lower_cpu_priority(None);
+            set_niceness(None, WORKLOAD_NICENESS);
             let _ = result_tx.send(compress_and_encrypt(stdout, &recipient, chunks_tx));
         })?;
     let (mut count, mut bytes) = (0, 0);
@@ -250,15 +247,6 @@ fn error_line(stderr: &str) -> &str {
     find_last(|line| PREFIXES.iter().any(|prefix| line.starts_with(prefix)))
         .or_else(|| find_last(|line| !line.trim().is_empty()))
         .unwrap_or_default()
-}
-
-/// Lowers the CPU priority of `process`, or of the current thread if it is `None`.
-fn lower_cpu_priority(process: Option<u32>) {
-    let id = process.and_then(|id| Pid::from_raw(id.try_into().ok()?));
-    if process.is_none() || id.is_some() {
-        // Best effort: the backup also works at normal priority.
-        let _ = setpriority_process(id, NICENESS);
-    }
 }
 
 /// Compresses and encrypts the stream into chunks. Returns its uncompressed length and its first

@@ -12,25 +12,21 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use rustix::process::setpriority_process;
 use tokio::process::Child;
 use tokio::task::JoinHandle;
 use tokio::time::timeout_at;
+use tokio_util::task::AbortOnDropHandle;
 use tracing::info;
 
 use super::binaries::{self, PostgresBinaries};
 use super::logs::{self, LogEvents};
+use super::priority;
 use super::procfs;
 use super::reaper::{ChildGuard, ChildRegistry};
 use domicile_shared::files;
 
 /// The postmaster's lock file in the data directory.
 const PID_FILE: &str = "postmaster.pid";
-
-/// The nice value of PostgreSQL's processes. The manager needs little CPU but needs it promptly,
-/// even when dozens of clients reconnect after a failover. Each PostgreSQL process gets a third of
-/// the manager's scheduling weight, and their shares relative to each other are unchanged.
-pub const NICENESS: i32 = 5;
 
 /// How long to wait for remaining log output after the postmaster exits. A surviving child can keep
 /// the pipe open indefinitely.
@@ -59,6 +55,7 @@ pub struct Postmaster {
     log_task: Option<JoinHandle<()>>,
     /// The deadline for awaiting `log_task` after the exit.
     log_drain_deadline: Option<Instant>,
+    _priority_task: AbortOnDropHandle<()>,
     _guard: ChildGuard,
 }
 
@@ -97,18 +94,14 @@ impl Postmaster {
         if let (RunMode::Primary, Some(pid)) = (mode, child.id()) {
             kill(Pid::from_raw(pid.try_into()?), Signal::SIGSTOP)?;
         }
-        let id = child.id().and_then(|id| id.try_into().ok());
-        if let Some(id) = id.and_then(rustix::process::Pid::from_raw) {
-            // The priority is only an optimization.
-            let _ = setpriority_process(Some(id), NICENESS);
-        }
+        let pid = child.id().unwrap_or_default();
+        priority::set_niceness(Some(pid), priority::SERVER_NICENESS);
         let stderr = child.stderr.take();
         let log_task =
             stderr.map(|stderr| tokio::spawn(logs::forward_output(stderr, log_events.clone())));
         if let Some(stdout) = child.stdout.take() {
             tokio::spawn(logs::forward_output(stdout, log_events.clone()));
         }
-        let pid = child.id().unwrap_or_default();
         let label = match mode {
             RunMode::Primary => "primary",
             RunMode::Bootstrap => "bootstrap (Unix socket only)",
@@ -122,6 +115,7 @@ impl Postmaster {
             started_at: Instant::now(),
             log_task,
             log_drain_deadline: None,
+            _priority_task: AbortOnDropHandle::new(tokio::spawn(priority::demote_workload(pid))),
             _guard: guard,
         })
     }

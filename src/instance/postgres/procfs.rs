@@ -117,15 +117,21 @@ fn parse_stat(text: &str) -> Option<ProcessStat> {
     })
 }
 
+/// Lists the PIDs of all processes, without reading their status.
+pub fn list_pids() -> io::Result<BTreeSet<i32>> {
+    let mut pids = BTreeSet::new();
+    for entry in std::fs::read_dir("/proc")? {
+        let name = entry?.file_name();
+        pids.extend(name.to_str().and_then(|n| n.parse::<i32>().ok()));
+    }
+    Ok(pids)
+}
+
 /// Lists all processes, including zombies. A process that exists throughout the call is always
 /// included. One that starts during the call may be missing.
 pub fn list_processes() -> io::Result<Vec<(ProcessId, ProcessStat)>> {
     let mut processes = Vec::new();
-    for entry in std::fs::read_dir("/proc")? {
-        let name = entry?.file_name();
-        let Some(pid) = name.to_str().and_then(|n| n.parse::<i32>().ok()) else {
-            continue;
-        };
+    for pid in list_pids()? {
         // Skip processes that have exited in the meantime.
         if let Some(stat) = read_stat(pid) {
             let start_time = stat.start_time;
