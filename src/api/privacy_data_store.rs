@@ -56,6 +56,7 @@ use super::authentication::ServiceAccountSettings;
 use super::backup_location::{AzureBlobLocation, GcsLocation, S3Location};
 use super::object_storage::BucketRef;
 use super::parameters::{HBA_RULES, LIBRARIES, STATEMENT_LOGGING};
+use super::quantity::Quantity;
 use super::region::NameRef;
 use super::scheduling::Toleration;
 use super::schema::{cpu_schema, memory_schema, parameters_schema, volume_size_schema};
@@ -518,10 +519,37 @@ pub enum Durability {
 #[serde(rename_all = "camelCase")]
 pub struct Failover {
     /// Time in seconds after which an unresponsive instance is considered failed. If that instance is the primary, a failover starts.
-    /// The value 1 is extended to 1.2 seconds, to tolerate a pause of half a second. Defaults to 3.
+    /// The value 1 is extended to 1.2 seconds, to tolerate a pause of half a second. A CPU limit in `resources` extends the time to
+    /// 1 second divided by the limit in cores, up to 20 seconds. Defaults to 3.
     #[serde(default = "default_detection")]
     #[schemars(range(min = 1, max = 300))]
     pub detection_seconds: i32,
+}
+
+/// The longest failure detection time that a CPU limit causes.
+const MAX_THROTTLING_SECONDS: u32 = 20;
+
+impl PrivacyDataStoreSpec {
+    /// Returns the time in which the CPU limit grants an instance one second of CPU time, or 0
+    /// without a limit.
+    ///
+    /// The kernel throttles the instance manager together with PostgreSQL. Whatever its priority,
+    /// the manager can then wait until each busy backend has had a time slice. With 100 backends,
+    /// that is 0.4 seconds of CPU time.
+    #[must_use]
+    pub fn throttling_seconds(&self) -> u32 {
+        let limits = self.resources.as_ref().and_then(|r| r.limits.as_ref());
+        let cores = limits.and_then(|l| l.cpu.as_ref()?.parse::<Quantity>().ok());
+        let seconds = cores.and_then(Quantity::reciprocal);
+        seconds.unwrap_or(0).min(MAX_THROTTLING_SECONDS)
+    }
+
+    /// Returns the failure detection time in effect, which allows for CPU throttling.
+    #[must_use]
+    pub fn detection_seconds(&self) -> u32 {
+        let configured = self.failover.detection_seconds.unsigned_abs();
+        configured.max(self.throttling_seconds())
+    }
 }
 
 impl Default for Failover {

@@ -20,6 +20,17 @@ impl Quantity {
     /// The zero quantity.
     pub const ZERO: Self = Self(0);
 
+    /// Returns 1 divided by this quantity, rounded up. Returns `None` unless it is positive.
+    #[must_use]
+    pub fn reciprocal(self) -> Option<u32> {
+        let nanos = u128::try_from(self.0).ok().filter(|nanos| *nanos > 0)?;
+        NANOS_PER_UNIT
+            .unsigned_abs()
+            .div_ceil(nanos)
+            .try_into()
+            .ok()
+    }
+
     /// Returns this quantity increased by `percent`.
     #[must_use]
     pub fn increased_by_percent(self, percent: u8) -> Self {

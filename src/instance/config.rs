@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use domicile_api::PrivacyDataStore;
 use domicile_api::names::{self, env, paths};
 
 /// Runs and supervises PostgreSQL as PID 1 of a store's pod.
@@ -140,6 +141,15 @@ pub struct InstanceTiming {
     /// Round-trip time from which an instance counts as distant, so that the relay (a local
     /// replication proxy) keeps a connection to it ready for a failover.
     pub relay_rtt_threshold: Duration,
+}
+
+impl InstanceTiming {
+    /// Returns the timeout for the manager's SQL statements, extended for the store's CPU limit.
+    pub(crate) fn throttled_statement_timeout(&self, store: Option<&PrivacyDataStore>) -> Duration {
+        let seconds = store.map_or(0, |store| store.spec.throttling_seconds());
+        self.statement_timeout
+            .max(Duration::from_secs(seconds.into()))
+    }
 }
 
 impl Default for InstanceTiming {

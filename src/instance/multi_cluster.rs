@@ -101,7 +101,7 @@ impl StoreSnapshot {
 pub struct MultiClusterView {
     /// The latest snapshot, or `None` until the API server has responded.
     pub snapshot: watch::Receiver<Option<StoreSnapshot>>,
-    /// `failover.detectionSeconds` of each remote cluster.
+    /// The failure detection time of each remote cluster.
     pub remote_detection_seconds: watch::Receiver<Vec<u32>>,
     /// The encoded report to send to remote instances.
     pub local_report: watch::Receiver<Option<Arc<Vec<u8>>>>,

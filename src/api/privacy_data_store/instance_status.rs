@@ -265,7 +265,7 @@ pub struct InstanceStatus {
     #[schemars(length(max = 64))]
     pub shared_secret: Option<String>,
 
-    /// Number that identifies which multi-cluster features the instance's Domicile release supports. Unset for a release that supports only
+    /// Number that identifies which features the instance's Domicile release supports. Unset for a release that supports only
     /// replication and failover across clusters. Reported by the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
@@ -348,7 +348,7 @@ pub struct InstanceElsewhere {
     #[schemars(length(max = 64))]
     pub shared_secret: Option<String>,
 
-    /// Number that identifies which multi-cluster features the remote instance's Domicile release supports.
+    /// Number that identifies which features the remote instance's Domicile release supports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub feature_level: Option<i32>,
@@ -364,8 +364,8 @@ pub struct InstanceElsewhere {
 }
 
 /// The value of [`InstanceStatus::feature_level`]. The previous release's instances do not promote
-/// an instance that lacks it.
-pub const FEATURE_LEVEL: i32 = 1;
+/// an instance that lacks it. From level 2 on, a CPU limit extends the failure detection time.
+pub const FEATURE_LEVEL: i32 = 2;
 
 /// A problem that prevents the workers of a RightsWorkflow from erasing data in the store.
 #[derive(

@@ -208,6 +208,8 @@ impl Agent {
         let moved = self.directory.replace_store(&new);
         let others = store_view::other_instances(Some(&new), &self.config);
         self.postgres.slots = others.iter().map(|o| settings::slot_name(o)).collect();
+        self.postgres.statement_timeout =
+            self.config.timing.throttled_statement_timeout(Some(&new));
         self.apply_timing();
         for (name, address) in moved {
             // For a remote instance, the store lags behind the peer connection.

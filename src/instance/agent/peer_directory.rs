@@ -27,7 +27,7 @@ pub(super) struct PeerDirectory {
     status_addresses: BTreeMap<String, IpAddr>,
     /// The addresses that DNS has for each remote instance.
     resolved_addresses: ResolvedAddresses,
-    /// `failover.detectionSeconds` of each remote cluster.
+    /// The failure detection time of each remote cluster.
     remote_detection_seconds: Vec<u32>,
 }
 
@@ -100,13 +100,18 @@ impl PeerDirectory {
         }
     }
 
-    /// Returns `failover.detectionSeconds` of the local cluster and of each remote cluster.
+    /// Returns the failure detection times that the instances of all clusters use.
     fn all_detection_seconds(&self) -> impl Iterator<Item = u32> {
         let store = self.store.as_deref();
-        let local = store.map(|s| s.spec.failover.detection_seconds);
-        let local = local.and_then(|seconds| u32::try_from(seconds).ok());
+        // Voters of the previous release ignore the CPU limit, and no lease may outlast their wait.
+        let unextended = store.filter(|store| {
+            let mut instances = store.status.iter().flat_map(|s| &s.instances);
+            instances.any(|instance| instance.feature_level == Some(1))
+        });
+        let local = store.map(|s| s.spec.detection_seconds());
         local
             .into_iter()
+            .chain(unextended.map(|s| s.spec.failover.detection_seconds.unsigned_abs()))
             .chain(self.remote_detection_seconds.iter().copied())
     }
 
@@ -133,5 +138,48 @@ impl PeerDirectory {
         let longest = self.detection_seconds();
         let shortest = self.all_detection_seconds().min().unwrap_or(longest);
         Timing::new(milliseconds(longest)).with_shortest_detection(milliseconds(shortest))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use domicile_api::privacy_data_store::FEATURE_LEVEL;
+
+    fn timing_with(cpu_limit: &str, feature_level: i32) -> Timing {
+        let store = serde_json::json!({
+            "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": {},
+            "spec": {
+                "residencyPolicyRef": { "name": "p" }, "storage": { "size": "1Gi" },
+                "placement": [{ "region": "here", "instances": 3 }],
+                "resources": { "limits": { "cpu": cpu_limit } },
+            },
+            "status": { "instances": [{ "name": "s-2", "featureLevel": feature_level }] },
+        });
+        let mut directory = PeerDirectory::default();
+        directory.replace_store(&Arc::new(serde_json::from_value(store).unwrap()));
+        directory.timing()
+    }
+
+    #[test]
+    fn small_cpu_limit_extends_detection_and_lease() {
+        for (limit, seconds) in [
+            ("0", 3),
+            ("2", 3),
+            ("500m", 3),
+            ("0.3", 4),
+            ("100m", 10),
+            ("1m", 20),
+        ] {
+            let expected = Timing::new(seconds * 1_000);
+            assert_eq!(timing_with(limit, FEATURE_LEVEL), expected, "{limit}");
+        }
+    }
+
+    #[test]
+    fn lease_is_not_extended_while_the_previous_release_votes() {
+        let timing = timing_with("100m", 1);
+        assert_eq!(timing.lease_duration, Timing::new(3_000).lease_duration);
+        assert_eq!(timing.detection_timeout, 10_000);
     }
 }

@@ -135,7 +135,8 @@ impl Manager {
         if running.session.as_ref().is_some_and(Session::is_closed) {
             running.session = None;
         }
-        let timeout = self.context.config.timing.statement_timeout;
+        let timing = &self.context.config.timing;
+        let timeout = timing.throttled_statement_timeout(self.store_cache.store.as_deref());
         if running.session.is_none() {
             // Check the PID file first. Premature connection attempts would make PostgreSQL log ten
             // errors per second.

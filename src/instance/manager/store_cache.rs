@@ -112,11 +112,10 @@ impl StoreCache {
         }
     }
 
-    /// Returns `failover.detectionSeconds`, or 3 if the store is unknown.
+    /// Returns the failure detection time, or 3 if the store is unknown.
     pub(super) fn detection_seconds(&self) -> u32 {
         self.store
             .as_ref()
-            .and_then(|s| u32::try_from(s.spec.failover.detection_seconds).ok())
-            .unwrap_or(3)
+            .map_or(3, |s| s.spec.detection_seconds())
     }
 }

@@ -222,7 +222,7 @@ impl RemoteClusters {
         merged
     }
 
-    /// Returns `failover.detectionSeconds` of each remote member cluster that has reported it.
+    /// Returns the failure detection time of each remote member cluster that has reported it.
     #[must_use]
     pub fn detection_seconds(&self, local: &PrivacyDataStore, now: Instant) -> Vec<u32> {
         let store = local.metadata.name.as_deref().unwrap_or_default();

@@ -32,7 +32,7 @@ pub struct ClusterReport {
     pub requests_restore: bool,
     /// The instances in the sender's cluster.
     pub instances: Vec<InstanceStatus>,
-    /// The sender's `failover.detectionSeconds`.
+    /// The sender's failure detection time.
     #[serde(default)]
     pub detection_seconds: Option<i32>,
 }
@@ -67,7 +67,7 @@ impl ClusterReport {
             instances: local_instances
                 .map(|entry| shared_fields(entry, &status, grow_to))
                 .collect(),
-            detection_seconds: Some(store.spec.failover.detection_seconds),
+            detection_seconds: store.spec.detection_seconds().try_into().ok(),
         })
     }
 

@@ -95,7 +95,7 @@ pub struct ConfigurationInput<'a> {
     pub port: u16,
     /// The directory for sockets, keys and configuration files.
     pub run_dir: &'a Path,
-    /// The failure detection timeout, `spec.failover.detectionSeconds`.
+    /// The failure detection timeout in effect.
     pub detection_seconds: u32,
     pub wal_budget: WalBudget,
     /// Whether workflows erase from the store's tables, in which case old WAL segments must be
