@@ -34,6 +34,7 @@ part api-sweep 1 'api::sweep::*'
 part api-controllers 2 'api::*'
 part cluster-shared 3 'cluster::shared::*'
 part cluster-failover 1 'cluster::alone::drill*' 'cluster::alone::failover::*' 'cluster::alone::traffic::*'
+part cluster-overload 1 'cluster::alone::overload::*'
 part cluster-nodes 1 'cluster::*'
 part clusters-rollout 1 'clusters::changes::*' 'clusters::ca_rotation::*' check::routed_clusters
 part clusters-failover 1 'clusters::*'

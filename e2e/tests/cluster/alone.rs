@@ -13,5 +13,6 @@ mod karpenter;
 mod mistakes;
 mod nodes;
 mod operator;
+mod overload;
 mod traffic;
 mod workload_identity;
