@@ -32,6 +32,7 @@
 //! - `follower`, `voter`, `witness`: standbys and the tie-breaking voter
 //! - `message`: the events, the effects and the messages between voters
 //! - `role`, `persistent_state`: the state in memory and on disk
+//! - `liveness`: the conditions under which a store gets a primary
 //! - `history`: eras and their comparison
 //! - `types`, `timing`: the configuration, the quorum and the timeouts
 //! - `mutations`: deliberate bugs for mutation tests
@@ -56,6 +57,7 @@ mod election;
 mod election_backoff;
 mod follower;
 mod history;
+mod liveness;
 mod message;
 mod mutations;
 mod node;
@@ -77,6 +79,7 @@ mod witness;
 pub use history::{
     Era, EraHistory, MAX_ERAS, WalRelation, compare_wal, held_eras, last_common_era, newest_eras,
 };
+pub use liveness::ElectionObstacle;
 pub use message::{
     DesiredConfiguration, Effect, Event, FailoverMilestone, Message, StandbyProgress, WalState,
 };

@@ -14,6 +14,7 @@ mod convergence;
 mod dispatch;
 mod events;
 mod fault_plan;
+mod liveness;
 mod model_checker;
 mod multi_cluster;
 mod oracle;

@@ -285,6 +285,14 @@ impl World {
         }
     }
 
+    /// Stops a primary that knows that it is barred, even if it has no successor.
+    pub fn step_down_if_barred(&mut self, i: usize) {
+        let node = self.slots[i].node.as_ref();
+        if node.is_some_and(|n| n.serving_configuration().is_some() && n.is_barred(&n.me)) {
+            self.step(i, Event::Switchover(None));
+        }
+    }
+
     /// Starts PostgreSQL if it is stopped and should run as a standby.
     pub fn ensure_postgres_running(&mut self, i: usize) {
         let slot = &mut self.slots[i];

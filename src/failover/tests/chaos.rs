@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use super::events::SimEvent;
 use super::fault_plan::FaultKind;
-use super::postgres::SimId;
 use super::world::{WITNESS_SLOT, World};
 use crate::mutations::Mutation;
 use crate::{Durability, Event, Node, Role};
+
+/// The number of records that an instance keeps for lagging standbys when it removes old WAL.
+const RETAINED_RECORDS: usize = 10;
 
 impl World {
     pub fn inject_fault(&mut self) {
@@ -69,10 +71,7 @@ impl World {
             FaultKind::WitnessUnreachable => self.block_link(i, WITNESS_SLOT),
             FaultKind::WipeVolume => self.wipe_volume(i),
             FaultKind::LoseDataDirectory => {
-                if self.plan.wipes_left > 0
-                    && self.unhealthy_reason().is_none()
-                    && self.slots[i].up
-                    && self.desired.may_be_primary.len() == self.slots.len()
+                if self.plan.wipes_left > 0 && self.unhealthy_reason().is_none() && self.slots[i].up
                 {
                     self.plan.wipes_left -= 1;
                     self.stop_postgres(i, super::postgres::PostgresState::Down);
@@ -106,15 +105,12 @@ impl World {
                 self.broadcast_desired();
             }
             FaultKind::ChangePolicy => {
-                let ids: Vec<SimId> = self.slots.iter().map(|s| s.id).collect();
-                let eligible: BTreeSet<SimId> =
-                    ids.into_iter().filter(|_| !self.rng.one_in(3)).collect();
-                if self.unhealthy_reason().is_none() {
-                    let ids = self.slots.iter().map(|s| s.id);
-                    self.desired.barred = ids.filter(|id| !eligible.contains(id)).collect();
-                    self.desired.may_be_primary = eligible;
-                }
+                self.change_policy();
                 self.broadcast_desired();
+            }
+            FaultKind::RemoveWal => {
+                let wal = &mut self.slots[i].pg.wal;
+                wal.removed = wal.records.len().saturating_sub(RETAINED_RECORDS);
             }
             FaultKind::ToggleDurability => {
                 self.desired.durability = match self.desired.durability {
@@ -162,6 +158,23 @@ impl World {
         }
     }
 
+    /// Withdraws the permission to be the primary from random instances, and returns it to the others.
+    pub fn change_policy(&mut self) {
+        let withdrawn = (0..self.slots.len())
+            .filter(|_| self.rng.one_in(3))
+            .collect();
+        self.set_policy(&withdrawn);
+    }
+
+    /// Permits every instance to be the primary, except in the slots that are `withdrawn` or
+    /// standby-only.
+    pub fn set_policy(&mut self, withdrawn: &BTreeSet<usize>) {
+        let ids = self.slots.iter().map(|s| s.id);
+        let barred = withdrawn.union(&self.standby_only);
+        self.desired.barred = barred.map(|i| self.slots[*i].id).collect();
+        self.desired.may_be_primary = ids.filter(|id| !self.desired.barred.contains(id)).collect();
+    }
+
     fn report_peer_down(&mut self, i: usize) {
         let dead = self.slots[i].id;
         for j in 0..self.slots.len() {
@@ -197,11 +210,7 @@ impl World {
     /// other instances hold all data.
     fn wipe_volume(&mut self, i: usize) {
         let is_safe = self.unhealthy_reason().is_none() || self.is_expendable(i);
-        if self.plan.wipes_left == 0
-            || !is_safe
-            || self.desired.may_be_primary.len() < self.slots.len()
-            || self.desired.voters.len() < 3
-        {
+        if self.plan.wipes_left == 0 || !is_safe || self.desired.voters.len() < 3 {
             return;
         }
         self.plan.wipes_left -= 1;
@@ -269,16 +278,20 @@ impl World {
         }
     }
 
-    /// Repairs all faults and stops injecting new ones.
+    /// Ends all faults, reconnects the lost instances and restores the original spec.
     pub fn repair(&mut self) {
         self.log(|| "--- repaired".to_owned());
+        self.lost.clear();
+        self.set_policy(&BTreeSet::new());
+        self.desired.voters = self.slots.iter().map(|s| s.id).collect();
+        self.desired.voters.extend(self.desired.witness);
+        self.end_faults();
+    }
+
+    /// Ends the temporary faults and stops injecting new ones.
+    pub fn end_faults(&mut self) {
         self.faults_disabled = true;
         self.blocked.clear();
-        let all: BTreeSet<SimId> = self.slots.iter().map(|s| s.id).collect();
-        self.desired.may_be_primary.clone_from(&all);
-        self.desired.barred.clear();
-        self.desired.voters = all;
-        self.desired.voters.extend(self.desired.witness);
         for i in 0..self.slots.len() {
             self.slots[i].pg.slow = false;
             self.thaw(i);

@@ -7,27 +7,6 @@ use super::world::World;
 use crate::{LocalState, Node, Role};
 
 impl World {
-    /// Returns whether the store may legitimately stay down, because no eligible instance has
-    /// usable WAL (rule 3).
-    pub fn is_outage_expected(&self) -> bool {
-        if self.slots.iter().any(|s| s.pg.is_primary()) {
-            return false;
-        }
-        let Some(config) = self
-            .slots
-            .iter()
-            .filter_map(|s| s.disk.configuration.as_ref())
-            .max_by_key(|config| config.term_version())
-        else {
-            return false;
-        };
-        // An eligible instance may also have diverged from the ineligible ones.
-        self.slots
-            .iter()
-            .any(|s| !config.may_be_primary.contains(&s.id))
-            || self.slots.iter().all(|s| s.disk.rebuilding)
-    }
-
     /// Returns why the store is not fully healthy, or `None` if it is.
     pub fn unhealthy_reason(&self) -> Option<String> {
         let serving: Vec<usize> = (0..self.slots.len())

@@ -21,6 +21,7 @@ impl World {
                     let interval = self.rng.range(8, 25);
                     self.schedule(interval, SimEvent::Tick { slot, boot });
                     self.step(slot, Event::Tick);
+                    self.step_down_if_barred(slot);
                     self.relink_if_requested(slot);
                     self.ensure_postgres_running(slot);
                 }
@@ -31,7 +32,9 @@ impl World {
                 to,
                 message,
             } => {
-                if self.slots[slot].up && self.slots[slot].id == to {
+                let is_lost = |i| self.lost.contains(&i);
+                let is_cut = is_lost(slot) || self.slot_of(from).is_some_and(is_lost);
+                if self.slots[slot].up && self.slots[slot].id == to && !is_cut {
                     self.step(slot, Event::Message { from, message });
                 }
             }

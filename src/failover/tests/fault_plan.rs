@@ -39,6 +39,8 @@ pub enum FaultKind {
     ToggleSlow,
     WitnessUnreachable,
     Fence,
+    /// An instance removes WAL that a lagging one may need.
+    RemoveWal,
     /// A major version upgrade is requested.
     Upgrade,
     /// One cluster of a multi-cluster store is partitioned from the others.
@@ -50,7 +52,7 @@ pub enum FaultKind {
 }
 
 /// The fault types for a single-cluster store.
-const SINGLE_CLUSTER_FAULTS: [FaultKind; 16] = [
+const SINGLE_CLUSTER_FAULTS: [FaultKind; 17] = [
     FaultKind::Crash,
     FaultKind::PostgresCrash,
     FaultKind::Freeze,
@@ -67,6 +69,7 @@ const SINGLE_CLUSTER_FAULTS: [FaultKind; 16] = [
     FaultKind::ToggleSlow,
     FaultKind::WitnessUnreachable,
     FaultKind::Fence,
+    FaultKind::RemoveWal,
 ];
 
 impl FaultPlan {

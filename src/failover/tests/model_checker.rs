@@ -2,15 +2,18 @@
 //! without time.
 //!
 //! The detection timeout is 0, so a voter can consider the primary down at any moment. Messages
-//! stay in flight forever, so they can be lost, duplicated and reordered. Leases never expire.
+//! stay in flight forever, so they can be lost, duplicated and reordered. Leases never expire. Time
+//! passes only in `recovery`, which checks liveness from every state.
 
 mod actions;
 mod exploration;
+mod recovery;
 mod scenario;
 mod state;
 
 use stateright::{Model, Property};
 
+use recovery::RECOVERS;
 use scenario::Scenario;
 use state::{Action, LATER_PRIMARY_COMMITS, State, Violation};
 
@@ -49,6 +52,9 @@ impl Model for Scenario {
                 "no promotion before the quorum is enforced",
                 |_, state: &State| state.failure != Some(Violation::QuorumNotEnforced),
             ),
+            Property::always(RECOVERS, |scenario: &Self, state: &State| {
+                scenario.stuck_majority(state).is_none()
+            }),
             Property::sometimes(LATER_PRIMARY_COMMITS, |_, state: &State| {
                 state.acknowledged.iter().any(|(term, _, _)| *term > 1)
             }),

@@ -275,7 +275,7 @@ fn run_schedule(seed: u64, mutation: Option<Mutation>) -> Option<String> {
     let mut world = World::new(seed, instances, timing, plan.clone(), desired, mutation);
     world.clusters = Some(MultiClusterState::new(sizes));
     (0..instances).for_each(|i| world.reset_cluster_view(i));
-    let (failure, _) = run_faults_and_recover(&mut world, rng.range(2_000, 20_000));
+    let failure = run_faults_and_recover(&mut world, rng.range(2_000, 20_000));
     failure.map(|reason| format!("{reason}; {sizes:?}, witness {witness:?}, {:?}", plan.kinds))
 }
 

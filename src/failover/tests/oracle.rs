@@ -29,6 +29,10 @@ pub struct Oracle {
     pub timing_holds: bool,
     /// The term of a forced promotion. Commits of lower terms may be missing.
     pub data_loss_term: Term,
+    /// How long each recovery took.
+    pub recoveries: Vec<Millis>,
+    /// The number of completed rebuilds whose source was a standby.
+    pub rebuilds_without_primary: u64,
     pub failure: Option<String>,
 }
 

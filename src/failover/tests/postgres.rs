@@ -31,6 +31,8 @@ pub struct Wal {
     pub timelines: Vec<(u32, usize)>,
     /// The highest timeline for which a history file exists.
     pub max_timeline: u32,
+    /// The number of old records that can no longer be streamed.
+    pub removed: usize,
 }
 
 impl Wal {
@@ -113,6 +115,9 @@ impl Wal {
     /// Returns whether PostgreSQL would let a standby with this WAL stream from `upstream`.
     /// PostgreSQL compares only timeline IDs, so it can be wrong.
     pub fn can_stream_from(&self, upstream: &Self) -> bool {
+        if self.records.len() < upstream.removed {
+            return false;
+        }
         let Some((timeline, _)) = self.timelines.last() else {
             return false;
         };

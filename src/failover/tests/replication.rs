@@ -466,6 +466,7 @@ impl World {
         });
         let event = match source {
             Some(j) => {
+                self.oracle.rebuilds_without_primary += u64::from(!self.slots[j].pg.is_primary());
                 let wal = self.slots[j].pg.wal.clone();
                 let slot = &mut self.slots[i];
                 slot.pg.wal = wal;

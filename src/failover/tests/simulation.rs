@@ -13,9 +13,9 @@ use super::rng::Rng;
 use super::run_limit::{RunLimit, env_number};
 use super::world::World;
 use crate::mutations::Mutation;
-use crate::{DesiredConfiguration, Durability, Timing};
+use crate::{DesiredConfiguration, Durability, Millis, Timing};
 
-/// The virtual time, in milliseconds, within which the store must be healthy after the repair.
+/// The virtual time, in milliseconds, within which the store must recover once the faults end.
 const RECOVERY_TIMEOUT: u64 = 40_000;
 const DEFAULT_SCHEDULES: u64 = 1_000;
 /// A run stops early once more schedules than this have failed.
@@ -27,7 +27,8 @@ struct ScheduleReport {
     steps: u64,
     terms: usize,
     commits: usize,
-    recovery_time: u64,
+    recoveries: Vec<Millis>,
+    rebuilds_without_primary: u64,
     trace: Vec<String>,
 }
 
@@ -67,12 +68,18 @@ fn run_schedule_with_latency(
     }
     let mut world = World::new(seed, instances, timing, plan.clone(), desired, mutation);
     world.extra_latency = extra_latency;
+    if rng.one_in(2) {
+        world.standby_only = (1..instances).filter(|_| rng.one_in(2)).collect();
+        world.set_policy(&BTreeSet::new());
+        world.broadcast_desired();
+    }
     if trace {
         world.trace = Some(vec![format!(
-            "seed {seed}: {instances} instances, {witness:?}, {durability:?}, {detection} ms, {plan:?}"
+            "seed {seed}: {instances} instances, {witness:?}, {durability:?}, {detection} ms, standby-only {:?}, {plan:?}",
+            world.standby_only
         )]);
     }
-    let (failure, recovery_time) = run_faults_and_recover(&mut world, rng.range(2_000, 20_000));
+    let failure = run_faults_and_recover(&mut world, rng.range(2_000, 20_000));
     ScheduleReport {
         failure: failure.map(|f| {
             format!(
@@ -83,7 +90,8 @@ fn run_schedule_with_latency(
         steps: world.steps,
         terms: world.oracle.promoted.len(),
         commits: world.oracle.acknowledged.len(),
-        recovery_time,
+        recoveries: std::mem::take(&mut world.oracle.recoveries),
+        rebuilds_without_primary: world.oracle.rebuilds_without_primary,
         trace: world.trace.take().unwrap_or_default(),
     }
 }
@@ -105,30 +113,52 @@ pub fn desired_configuration(
     }
 }
 
-/// Bootstraps the store, injects faults for `fault_duration` milliseconds, and repairs them.
-/// Returns the failure, if any, and the recovery time.
-pub fn run_faults_and_recover(world: &mut World, fault_duration: u64) -> (Option<String>, u64) {
-    let mut failure = run_until_healthy(world, "bootstrap");
-    if failure.is_none() {
-        world.snapshot_disks();
-        world.faults_disabled = false;
-        world.schedule(1, SimEvent::InjectFault);
-        let end = world.now + fault_duration;
-        while world.run_next_event(end) {}
-        failure = world.oracle.failure.clone();
+/// Bootstraps the store and injects faults for `fault_duration` milliseconds. The store must then
+/// recover twice: without some of its instances, and with all of them. Returns the failure, if any.
+pub fn run_faults_and_recover(world: &mut World, fault_duration: u64) -> Option<String> {
+    if let Some(failure) = run_until_healthy(world, "bootstrap") {
+        return Some(failure);
     }
-    if failure.is_some() {
-        return (failure, 0);
+    world.snapshot_disks();
+    world.faults_disabled = false;
+    world.schedule(1, SimEvent::InjectFault);
+    let (end, wipes) = (world.now + fault_duration, world.plan.wipes_left);
+    while world.run_next_event(end) {}
+    world.stabilize();
+    let commits = world.oracle.acknowledged.len();
+    if world.election_obstacle().is_none()
+        && let Some(failure) = run_until_recovered(world, "liveness", |w| w.outage_reason(commits))
+    {
+        return Some(failure);
     }
     world.repair();
-    let repaired_at = world.now;
-    (run_until_healthy(world, "repair"), world.now - repaired_at)
+    let failure = run_until_healthy(world, "repair");
+    // Only lost data excuses a store that has all of its instances back.
+    let is_excused = world.plan.wipes_left < wipes && world.election_obstacle().is_some();
+    world
+        .oracle
+        .failure
+        .clone()
+        .or(failure.filter(|_| !is_excused))
 }
 
 /// Runs until the store is healthy and has acknowledged a new commit. Returns the failure, if any.
 pub fn run_until_healthy(world: &mut World, phase: &str) -> Option<String> {
-    let (started_at, commits) = (world.now, world.oracle.acknowledged.len());
-    let mut unhealthy_reason = None;
+    let commits = world.oracle.acknowledged.len();
+    run_until_recovered(world, phase, |world| {
+        let has_committed = world.oracle.acknowledged.len() > commits;
+        let no_commit = (!has_committed).then(|| "no commit".to_owned());
+        world.unhealthy_reason().or(no_commit)
+    })
+}
+
+/// Runs until `problem` finds none. Returns the failure, if any.
+fn run_until_recovered(
+    world: &mut World,
+    phase: &str,
+    problem: impl Fn(&World) -> Option<String>,
+) -> Option<String> {
+    let started_at = world.now;
     let limit = if world.extra_latency > 0 {
         4 * RECOVERY_TIMEOUT
     } else {
@@ -140,13 +170,10 @@ pub fn run_until_healthy(world: &mut World, phase: &str) -> Option<String> {
         if world.oracle.failure.is_some() {
             return world.oracle.failure.clone();
         }
-        unhealthy_reason = world.unhealthy_reason();
-        if unhealthy_reason.is_none() && world.oracle.acknowledged.len() > commits {
+        if problem(world).is_none() {
+            world.oracle.recoveries.push(world.now - started_at);
             return None;
         }
-    }
-    if world.is_outage_expected() {
-        return None;
     }
     for i in 0..world.slots.len() {
         let slot = &world.slots[i];
@@ -166,7 +193,8 @@ pub fn run_until_healthy(world: &mut World, phase: &str) -> Option<String> {
         world.log(|| line);
     }
     Some(format!(
-        "{phase}: not healthy after {RECOVERY_TIMEOUT} ms: {unhealthy_reason:?}"
+        "{phase}: not recovered after {limit} ms: {}",
+        problem(world)?
     ))
 }
 
@@ -178,7 +206,7 @@ struct ScheduleTotals {
     terms: usize,
     commits: usize,
     longest_recovery: u64,
-    expected_outages: u64,
+    rebuilds_without_primary: u64,
     failed_seeds: Vec<u64>,
 }
 
@@ -188,11 +216,9 @@ impl ScheduleTotals {
         self.steps += report.steps;
         self.terms += report.terms;
         self.commits += report.commits;
-        if report.recovery_time < RECOVERY_TIMEOUT {
-            self.longest_recovery = self.longest_recovery.max(report.recovery_time);
-        } else if report.failure.is_none() {
-            self.expected_outages += 1;
-        }
+        let recoveries = report.recoveries.iter().copied();
+        self.longest_recovery = recoveries.fold(self.longest_recovery, Millis::max);
+        self.rebuilds_without_primary += report.rebuilds_without_primary;
         if let Some(failure) = &report.failure {
             println!("seed {seed}: {failure}");
             self.failed_seeds.push(seed);
@@ -246,13 +272,13 @@ fn random_schedules_preserve_invariants() {
     });
     let totals = totals.into_inner().unwrap();
     println!(
-        "{} schedules, {} steps, {} terms, {} commits, longest repair {} ms, {} expected outages, {:.1} s; failed: {:?}",
+        "{} schedules, {} steps, {} terms, {} commits, longest recovery {} ms, {} rebuilds without a primary, {:.1} s; failed: {:?}",
         totals.schedules,
         totals.steps,
         totals.terms,
         totals.commits,
         totals.longest_recovery,
-        totals.expected_outages,
+        totals.rebuilds_without_primary,
         started_at.elapsed().as_secs_f64(),
         totals.failed_seeds
     );
@@ -284,7 +310,7 @@ fn detects_store_that_never_recovers() {
     let failure =
         (0..200).find_map(|seed| Some((seed, run_schedule(seed, false, mutation).failure?)));
     println!("{failure:?}");
-    assert!(failure.is_some_and(|(_, f)| f.starts_with("repair: not healthy")));
+    assert!(failure.is_some_and(|(_, f)| f.contains("not recovered")));
 }
 
 /// Three mutations are not listed, because other rules mask them. No seed below 8,000 exposes
@@ -333,8 +359,7 @@ fn simulation_detects_mutations() {
             .chain(0..seed_count)
             .find_map(|seed| {
                 let failure = run_schedule(seed, false, Some(mutation)).failure?;
-                (!failure.starts_with("repair") && !failure.starts_with("bootstrap"))
-                    .then_some((seed, failure))
+                (!failure.contains("not recovered")).then_some((seed, failure))
             });
         match found {
             Some((seed, failure)) => println!(

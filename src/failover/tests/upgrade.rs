@@ -159,7 +159,7 @@ fn upgrades_lose_no_commit_under_faults() {
     for seed in seeds.clone() {
         let mut world = new_world(seed, None);
         world.trace = env_number("DOMICILE_SEED").map(|_| Vec::new());
-        let (failure, _) = run_faults_and_recover(&mut world, 15_000);
+        let failure = run_faults_and_recover(&mut world, 15_000);
         if let Some(trace) = world.trace.take() {
             println!("{}", trace.join("\n"));
         }

@@ -46,6 +46,10 @@ pub struct World {
     pub timing: Timing,
     pub desired: DesiredConfiguration<SimId>,
     pub blocked: BTreeSet<(usize, usize)>,
+    /// The slots that stay cut off after the other faults have ended.
+    pub lost: BTreeSet<usize>,
+    /// The slots in regions that never permit a primary.
+    pub standby_only: BTreeSet<usize>,
     pub plan: FaultPlan,
     pub faults_disabled: bool,
     pub oracle: Oracle,
@@ -78,6 +82,8 @@ impl World {
             witness: desired.witness.map(|w| (WitnessState::new(w), 0)),
             timing,
             blocked: BTreeSet::new(),
+            lost: BTreeSet::new(),
+            standby_only: BTreeSet::new(),
             plan,
             faults_disabled: true,
             oracle: Oracle {
@@ -139,7 +145,7 @@ impl World {
     }
 
     pub fn can_reach(&self, a: usize, b: usize) -> bool {
-        !self.blocked.contains(&(a, b))
+        !self.blocked.contains(&(a, b)) && !self.lost.contains(&a) && !self.lost.contains(&b)
     }
 
     /// Returns whether both directions work, as TCP requires.

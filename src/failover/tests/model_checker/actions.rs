@@ -89,6 +89,12 @@ impl Scenario {
     /// Returns the state after `action`, or `None` if the action changes nothing.
     pub(super) fn apply(&self, state: &State, action: Action) -> Option<State> {
         let mut next = state.clone();
+        self.perform(&mut next, action)?;
+        (next != *state).then_some(next)
+    }
+
+    /// Changes `next` by `action`. Returns `None` if the action turns out to be impossible.
+    pub(super) fn perform(&self, next: &mut State, action: Action) -> Option<()> {
         match action {
             Action::Elect(id) => {
                 next.budget.elections -= 1;
@@ -137,8 +143,15 @@ impl Scenario {
             Action::PromoteDone(id) => next.finish_promotion(id),
             Action::RebuildDone(id) => {
                 let (from, history) = next.instances.get_mut(&id)?.rebuilding_from.take()?;
-                let source = next.instances.get(&from)?.clone();
-                source.primary.as_ref()?;
+                let source = next
+                    .instances
+                    .get(&from)
+                    .filter(|source| source.is_running())
+                    .cloned();
+                let Some(source) = source else {
+                    next.restart_postgres(id);
+                    return Some(());
+                };
                 let instance = next.instances.get_mut(&id)?;
                 instance.wal = source.wal;
                 instance.has_data = true;
@@ -147,7 +160,7 @@ impl Scenario {
                 next.step(id, Event::StandbyStarted { end });
             }
             Action::Write(id) => {
-                let number = 10 - next.budget.writes;
+                let number = next.budget.writes;
                 next.budget.writes -= 1;
                 let instance = next.instances.get_mut(&id)?;
                 let term = instance.primary.as_ref()?.term;
@@ -257,6 +270,6 @@ impl Scenario {
                 next.step(id, Event::SpecChanged(self.desired.clone()?));
             }
         }
-        (next != *state).then_some(next)
+        Some(())
     }
 }

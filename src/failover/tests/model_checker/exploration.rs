@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use stateright::{Checker, Model};
 
+use super::recovery::RecoveredStates;
 use super::scenario::Scenario;
 use super::state::{Action, Budget, LATER_PRIMARY_COMMITS, Violation};
 use crate::mutations::Mutation;
@@ -41,6 +42,9 @@ fn scenarios(large: bool) -> Vec<(&'static str, Scenario)> {
         witness: false,
         durability: Durability::Required,
         members: vec![1, 2],
+        standby_only: Vec::new(),
+        after_failover: false,
+        recovered: RecoveredStates::default(),
         budget,
         desired: None,
         mutation: None,
@@ -133,6 +137,39 @@ fn scenarios(large: bool) -> Vec<(&'static str, Scenario)> {
                     barred: BTreeSet::new(),
                     durability: Durability::Required,
                 }),
+                ..three.clone()
+            },
+        ),
+        (
+            "3 voters, one standby-only, a diverged former primary",
+            Scenario {
+                standby_only: vec![2],
+                after_failover: true,
+                budget: scale_budget(Budget {
+                    elections: 2,
+                    writes: 0,
+                    ..budget
+                }),
+                ..three.clone()
+            },
+        ),
+        (
+            "3 voters, one standby-only, the successor's permission is withdrawn",
+            Scenario {
+                standby_only: vec![2],
+                after_failover: true,
+                budget: scale_budget(Budget {
+                    writes: 0,
+                    spec_changes: 1,
+                    ..budget
+                }),
+                desired: Some(DesiredConfiguration {
+                    voters: BTreeSet::from([0, 1, 2]),
+                    witness: None,
+                    may_be_primary: BTreeSet::from([0]),
+                    barred: BTreeSet::from([1, 2]),
+                    durability: Durability::Required,
+                }),
                 ..three
             },
         ),
@@ -182,8 +219,9 @@ fn every_order_of_events_preserves_invariants() {
         );
         for (property, path) in checker.discoveries() {
             if property != LATER_PRIMARY_COMMITS {
+                let stuck = checker.model().stuck_majority(path.last_state());
                 let actions = path.into_actions();
-                panic!("{name}: {property}: {actions:#?}");
+                panic!("{name}: {property}: {actions:#?}, stuck majority: {stuck:?}");
             }
         }
     }
@@ -229,6 +267,10 @@ fn run_walks(scenario: &Scenario, first_seed: u64, limit: RunLimit) -> WalkStats
                 stats.failure = Some((seed, failure));
                 return stats;
             }
+        }
+        if scenario.mutation.is_none() && scenario.stuck_majority(&state).is_some() {
+            stats.failure = Some((seed, Violation::NoRecovery));
+            return stats;
         }
         stats.later_primary_commits +=
             u64::from(state.acknowledged.iter().any(|(term, _, _)| *term > 1));

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::state::{Budget, Instance, ModelId, ModelPrimary, State, WITNESS};
+use super::recovery::{self, RecoveredStates};
+use super::state::{Action, Budget, Instance, ModelId, ModelPrimary, State, WITNESS};
 use crate::mutations::Mutation;
 use crate::role::PrimaryState;
 use crate::{
@@ -10,36 +11,41 @@ use crate::{
     SyncQuorum, Timing, WitnessState,
 };
 
-const FOREVER: u64 = u64::MAX >> 10;
-
 #[derive(Clone)]
 pub(super) struct Scenario {
     pub(super) instance_count: ModelId,
     pub(super) witness: bool,
     pub(super) durability: Durability,
     pub(super) members: Vec<ModelId>,
+    /// The instances in a region that never permits a primary.
+    pub(super) standby_only: Vec<ModelId>,
+    /// Whether the search starts after a failover from instance 0, which is left with diverged WAL.
+    pub(super) after_failover: bool,
     pub(super) budget: Budget,
     pub(super) desired: Option<DesiredConfiguration<ModelId>>,
     pub(super) mutation: Option<Mutation>,
+    pub(super) recovered: RecoveredStates,
 }
 
+/// Returns the timing while no time passes, so that no other timeout expires.
 fn timing() -> Timing {
     Timing {
-        heartbeat_interval: FOREVER,
         detection_timeout: 0,
-        lease_duration: FOREVER,
         vote_grace_period: 0,
-        round_timeout: FOREVER,
-        promotion_timeout: FOREVER,
-        retry_interval: FOREVER,
-        candidate_stagger: FOREVER,
         pre_vote_lead: 0,
-        min_streaming_time: 0,
+        ..recovery::timing()
     }
 }
 
 impl Scenario {
-    fn configuration(&self) -> Configuration<ModelId> {
+    /// Returns the instances that may be the primary unless their permission is withdrawn.
+    pub(super) fn permitted(&self) -> BTreeSet<ModelId> {
+        (0..self.instance_count)
+            .filter(|id| !self.standby_only.contains(id))
+            .collect()
+    }
+
+    pub(super) fn configuration(&self) -> Configuration<ModelId> {
         let instance_ids: BTreeSet<ModelId> = (0..self.instance_count).collect();
         let voters = instance_ids
             .iter()
@@ -57,7 +63,7 @@ impl Scenario {
                 acks: 0,
             },
             durability: self.durability,
-            may_be_primary: instance_ids,
+            may_be_primary: self.permitted(),
         };
         config.sync.acks = config.required_acks(config.sync.members.len());
         config
@@ -71,6 +77,40 @@ impl Scenario {
     }
 
     pub(super) fn initial_state(&self) -> State {
+        let mut state = self.healthy_state();
+        if self.after_failover {
+            self.fail_over(&mut state);
+        }
+        state.budget = self.budget;
+        state
+    }
+
+    /// Has instance 0 write a record that nobody receives, and crash. The others elect instance 1.
+    fn fail_over(&self, state: &mut State) {
+        state.budget = Budget::UNLIMITED;
+        let survivors: BTreeSet<ModelId> = state
+            .instances
+            .keys()
+            .copied()
+            .filter(|id| *id != 0)
+            .collect();
+        for action in [Action::Write(0), Action::Crash(0)] {
+            self.perform(state, action);
+        }
+        for id in &survivors {
+            state
+                .instances
+                .entry(*id)
+                .and_modify(|instance| instance.upstream = None);
+        }
+        self.perform(state, Action::Elect(1));
+        self.settle(state, &survivors);
+        self.perform(state, Action::Write(1));
+        self.settle(state, &survivors);
+        assert!(state.acknowledged.iter().any(|(term, ..)| *term > 1));
+    }
+
+    fn healthy_state(&self) -> State {
         let config = self.configuration();
         let era = Era {
             term: 1,
@@ -90,8 +130,8 @@ impl Scenario {
             let mut primary_state = None;
             if id == 0 {
                 let mut primary = PrimaryState::new(config.clone(), &config.voters, 0, 1);
-                primary.next_heartbeat_at = FOREVER;
-                primary.lease_expiry = FOREVER;
+                primary.next_heartbeat_at = timing().heartbeat_interval;
+                primary.lease_expiry = timing().lease_duration;
                 node.role = Role::Primary(Box::new(primary));
                 node.local = LocalState::Primary;
                 primary_state = Some(ModelPrimary {
@@ -122,6 +162,7 @@ impl Scenario {
             );
         }
         State {
+            now: 0,
             instances,
             quorums: BTreeMap::from([(0, vec![config.sync.clone()])]),
             witness: self.witness.then(|| {

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::{
-    Configuration, Effect, EraHistory, Event, Message, Node, PersistentState, SyncQuorum, Term,
-    WitnessState,
+    Configuration, Effect, EraHistory, Event, Message, Millis, Node, PersistentState, SyncQuorum,
+    Term, WitnessState,
 };
 
 pub(super) type ModelId = u8;
@@ -31,6 +31,12 @@ pub(super) struct Instance {
     pub(super) has_data: bool,
 }
 
+impl Instance {
+    pub(super) fn is_running(&self) -> bool {
+        self.has_data && self.rebuilding_from.is_none()
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ModelPrimary {
     pub(super) term: Term,
@@ -45,10 +51,13 @@ pub(super) enum Violation {
     TwoPrimaries,
     NotPermitted,
     QuorumNotEnforced,
+    NoRecovery,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct State {
+    /// The time, which stays 0 until the liveness check lets it pass.
+    pub(super) now: Millis,
     pub(super) instances: BTreeMap<ModelId, Instance>,
     /// The quorums that each instance may still use, starting with the one that is enforced.
     pub(super) quorums: BTreeMap<ModelId, Vec<SyncQuorum<ModelId>>>,
@@ -74,6 +83,18 @@ pub(super) struct Budget {
     pub(super) polls: u8,
     pub(super) spec_changes: u8,
     pub(super) duplicates: u8,
+}
+
+impl Budget {
+    pub(super) const UNLIMITED: Self = Self {
+        elections: u8::MAX,
+        writes: u8::MAX,
+        crashes: u8::MAX,
+        wipes: u8::MAX,
+        polls: u8::MAX,
+        spec_changes: u8::MAX,
+        duplicates: u8::MAX,
+    };
 }
 
 /// A message that is ordered by its hash. Any total order would do.
@@ -128,7 +149,7 @@ impl State {
         let Some(instance) = self.instances.get_mut(&id) else {
             return;
         };
-        let effects = instance.node.step(0, event);
+        let effects = instance.node.step(self.now, event);
         self.execute(id, effects);
     }
 
@@ -150,7 +171,7 @@ impl State {
                     if let Message::Accept { configuration, .. } = &message {
                         self.check_configuration(&configuration.clone());
                     }
-                    if !self.should_drop(id, to, &message) {
+                    if self.now > 0 || !self.should_drop(id, to, &message) {
                         self.network
                             .entry((to, id, Packet::new(message)))
                             .or_insert(false);
@@ -241,7 +262,7 @@ impl State {
             return;
         };
         let end = instance.wal.len() as u64;
-        let end_known = !was_primary && instance.rebuilding_from.is_none() && instance.has_data;
+        let end_known = !was_primary && instance.is_running();
         self.step(
             id,
             Event::Detached {
@@ -250,6 +271,16 @@ impl State {
         );
         if was_primary {
             // PostgreSQL restarts as a standby.
+            self.step(id, Event::StandbyStarted { end });
+        }
+    }
+
+    /// Reports that PostgreSQL is down, and starts it if there is a data directory.
+    pub(super) fn restart_postgres(&mut self, id: ModelId) {
+        let instance = &self.instances[&id];
+        let (has_data, end) = (instance.has_data, instance.wal.len() as u64);
+        self.step(id, Event::PostgresLost { wiped: !has_data });
+        if self.instances[&id].is_running() {
             self.step(id, Event::StandbyStarted { end });
         }
     }
