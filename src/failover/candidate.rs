@@ -76,6 +76,9 @@ impl<I: VoterId> Node<I> {
         if successor.is_some() {
             rank += 3;
         }
+        if self.persistent.rebuilding {
+            rank += config.may_be_primary.len() + 3;
+        }
         Millis::try_from(rank).unwrap_or(0)
     }
 
@@ -84,51 +87,23 @@ impl<I: VoterId> Node<I> {
         config.may_be_primary.len() == 1 && config.may_be_primary.contains(&self.me)
     }
 
-    /// Returns whether this instance is a voter whose PostgreSQL runs as a standby. Returns false
-    /// while it is fenced, being rebuilt, or stopping its WAL receiver.
+    /// Returns whether this instance is a voter whose PostgreSQL runs as a standby, or that needs
+    /// another voter's data. Returns false while it is fenced or stopping its WAL receiver.
     pub(super) fn can_run_for_election(&self) -> bool {
         let Some(config) = self.latest_configuration() else {
             return false;
         };
-        config.voters.contains(&self.me)
-            && !self.persistent.rebuilding
-            && !self.fenced
-            && matches!(
-                self.local,
-                LocalState::Detached { .. } | LocalState::Following { .. }
-            )
-            && !self.detaching
-    }
-
-    /// Returns whether the newest known configuration permits this instance to be primary.
-    /// Pre-votes are sent either way, because that configuration may be out of date.
-    pub(super) fn may_be_primary(&self) -> bool {
-        self.latest_configuration()
-            .is_some_and(|config| self.may_be_primary_under(config))
-    }
-
-    /// Returns whether `config` permits this instance to be primary.
-    ///
-    /// The operator overrides `config` in two cases:
-    /// - It has barred this instance with `mayBePrimary: false`. `config` may not reflect that yet.
-    /// - `config.may_be_primary` is empty. The operator's list then decides, because only a primary
-    ///   could update `config`.
-    pub(super) fn may_be_primary_under(&self, config: &Configuration<I>) -> bool {
-        let listed = if config.may_be_primary.is_empty() {
-            let desired = self.desired.as_ref();
-            desired.is_some_and(|desired| desired.may_be_primary.contains(&self.me))
-        } else {
-            config.may_be_primary.contains(&self.me)
+        let is_ready = match self.local {
+            LocalState::Detached { .. } | LocalState::Following { .. } => true,
+            LocalState::Down { .. } => self.needs_rebuild(),
+            LocalState::Primary => false,
         };
-        self.has_mutation(Mutation::PolicyIgnored) || listed && !self.is_barred(&self.me)
-    }
-
-    /// Returns whether the operator is known to have barred `id` from becoming primary. Once a
-    /// majority knows of the bar, that instance cannot be elected.
-    pub(super) fn is_barred(&self, id: &I) -> bool {
-        let desired = self.desired.as_ref();
-        desired.is_some_and(|desired| desired.barred.contains(id))
-            && !self.has_mutation(Mutation::PolicyIgnored)
+        let has_source = !self.persistent.rebuilding || config.data_voters().count() > 1;
+        config.voters.contains(&self.me)
+            && is_ready
+            && has_source
+            && !self.fenced
+            && !self.detaching
     }
 
     /// Checks whether the primary has timed out, and starts, repeats or abandons the pre-vote.
@@ -224,6 +199,7 @@ impl<I: VoterId> Node<I> {
                 phase_started_at: now,
                 requested_at: now,
                 step_down_term: None,
+                avoided_source: None,
                 accept_data_loss: false,
             }));
         }
@@ -239,6 +215,7 @@ impl<I: VoterId> Node<I> {
     }
 
     pub(super) fn start_pre_vote(&mut self, now: Millis) {
+        self.confirm_permission();
         let term = self.next_term();
         self.role = Role::PreVoting {
             term,

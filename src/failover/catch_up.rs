@@ -23,7 +23,7 @@ impl<I: VoterId> Node<I> {
         let Role::Electing(election) = &mut self.role else {
             return;
         };
-        let ElectionPhase::FetchingWal { source, end } = &election.phase else {
+        let ElectionPhase::FetchingWal { source, end, .. } = &election.phase else {
             return;
         };
         if source != from || received < *end {
@@ -103,7 +103,8 @@ impl<I: VoterId> Node<I> {
         }
     }
 
-    /// Asks the voters that still lag to stream up to the end of the candidate's WAL.
+    /// Asks the voters that lag to stream up to the end of the candidate's WAL. Those that have
+    /// caught up get the request too, because it keeps them from running for election.
     pub(super) fn request_catch_up(&mut self, now: Millis) {
         let Some(own_wal) = self.own_wal() else {
             return;
@@ -116,9 +117,9 @@ impl<I: VoterId> Node<I> {
         let ElectionPhase::AwaitingCatchUp { caught_up, lagging } = &election.phase else {
             return;
         };
-        let missing: Vec<I> = lagging.difference(caught_up).cloned().collect();
+        let recipients = lagging | caught_up;
         let history = self.planned_history(term);
-        for id in missing {
+        for id in recipients {
             let message = Message::CatchUp {
                 term,
                 history: history.clone(),

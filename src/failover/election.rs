@@ -2,8 +2,8 @@
 //! a term (an election number, as in Raft), and counts them.
 //!
 //! The candidate needs a majority that includes a voter with every acknowledged commit. It
-//! continues from the most advanced WAL. If another voter holds that WAL, the candidate first
-//! streams the missing part (rules 2 and 3 in `docs/dev/protocol.md`). A candidate collects votes
+//! continues from the most advanced WAL, which `wal_source` selects and obtains (rules 2 and 3 in
+//! `docs/dev/protocol.md`). A candidate collects votes
 //! only for itself. In `promotion`, the winner then proposes itself as the primary.
 //!
 //! A *configuration* is the record that the voters agree on: the primary, the voters and the
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::history::{Era, EraHistory, WalRelation, compare_wal, held_eras, newest_eras};
 use super::message::{FailoverMilestone, Message, WalState};
 use super::mutations::Mutation;
-use super::node::{DetachReason, Node};
+use super::node::{DetachReason, LocalState, Node};
 use super::role::{Election, ElectionPhase, ReceivedVote, Role};
 use super::types::{Configuration, Durability, Millis, Term, VoterId};
 
@@ -25,8 +25,10 @@ pub(super) struct VoteTally<I: VoterId> {
     /// The newest configuration in any vote.
     pub(super) base: Configuration<I>,
     /// The voter whose WAL the new primary continues from.
-    source: I,
-    source_wal: WalState,
+    pub(super) source: I,
+    pub(super) source_wal: WalState,
+    /// Whether another voter could become the primary without a rebuild.
+    pub(super) has_better_candidate: bool,
     all_standbys_voted: bool,
 }
 
@@ -68,6 +70,7 @@ impl<I: VoterId> Node<I> {
             phase_started_at: now,
             requested_at: now,
             step_down_term,
+            avoided_source: self.failed_source.clone(),
             accept_data_loss,
         }));
         self.detach(DetachReason::Vote {
@@ -100,13 +103,14 @@ impl<I: VoterId> Node<I> {
 
     /// Sends a vote request to each voter that has not yet voted with a WAL position.
     pub(super) fn request_votes(&mut self, now: Millis) {
-        let voters = self
-            .latest_configuration()
-            .map(|b| b.voters.clone())
-            .unwrap_or_default();
         let Role::Electing(election) = &mut self.role else {
             return;
         };
+        // The newest known configuration may be in none of the votes, which then count for another.
+        let configurations = self.latest_configuration.iter().chain(election.base());
+        let voters: BTreeSet<I> = configurations
+            .flat_map(|config| config.voters.clone())
+            .collect();
         election.requested_at = now;
         let term = election.term;
         let stopping_term = self.stopping_primary.as_ref().map(|(term, ..)| *term);
@@ -238,7 +242,10 @@ impl<I: VoterId> Node<I> {
                 }
                 self.count_votes(now);
             }
-            ElectionPhase::FetchingWal { .. } if timed_out => {
+            ElectionPhase::FetchingWal { source, start, .. } if timed_out => {
+                let has_advanced =
+                    matches!(self.local, LocalState::Following { end, .. } if end > *start);
+                self.failed_source = (!has_advanced).then(|| source.clone());
                 self.abort_election(
                     now,
                     "timed out catching up with the instance that has the most recent WAL",
@@ -276,11 +283,7 @@ impl<I: VoterId> Node<I> {
         election: &Election<I>,
     ) -> Result<Option<VoteTally<I>>, OutdatedElectionError> {
         let votes = &election.votes;
-        let Some(base) = votes
-            .values()
-            .filter_map(|b| b.configuration.as_ref())
-            .max_by_key(|config| config.term_version())
-        else {
+        let Some(base) = election.base() else {
             return Ok(None);
         };
         if base.term >= election.term {
@@ -292,56 +295,19 @@ impl<I: VoterId> Node<I> {
         if !base.is_majority(&voted) && !half_suffices {
             return Ok(None);
         }
-        let wal = |id: &I| votes.get(id).and_then(|b| b.wal.clone());
-        let primary_wal = wal(&base.primary);
-        let members: Vec<(&I, WalState)> = base
-            .sync
-            .members
-            .iter()
-            .filter_map(|m| Some((m, wal(m)?)))
-            .collect();
-        let enough = primary_wal.is_some()
-            || base
-                .sync
-                .read_quorum()
-                .is_some_and(|quorum| members.len() >= quorum)
-            || (self.has_mutation(Mutation::NoMemberVoteRequired)
-                && base.sync.members.len() < base.sync.acks);
-        if !enough {
-            return Ok(None);
-        }
-        // Only the old primary and its synchronous standbys can be the source, because other
-        // voters' positions are not comparable. The latest era takes precedence over the position:
-        // a member that has not voted may have received WAL of that era through the old primary,
-        // and attribute it to the previous era.
-        let last_era_term =
-            |wal: &WalState| held_eras(&wal.history, wal.end).last().map(|era| era.term);
-        let most_recent = primary_wal
-            .map(|wal| (&base.primary, wal))
-            .into_iter()
-            .chain(members)
-            // On a tie, prefer this instance, which then has nothing to fetch.
-            .max_by_key(|(id, wal)| (last_era_term(wal), wal.end, **id == self.me));
-        let no_source_required =
-            self.has_mutation(Mutation::NoMemberVoteRequired) && most_recent.is_none();
-        let most_recent = if no_source_required || self.has_mutation(Mutation::NewestTimelineWins) {
-            votes
-                .iter()
-                .filter_map(|(id, b)| Some((id, b.wal.clone()?)))
-                .max_by_key(|(_, wal)| (wal.history.last().map(|e| e.timeline), wal.end))
-        } else {
-            most_recent
-        };
         let all_standbys_voted = base
             .data_voters()
             .filter(|v| **v != base.primary)
             .all(|v| voted.contains(v));
-        Ok(most_recent.map(|(source, wal)| VoteTally {
-            base: base.clone(),
-            source: source.clone(),
-            source_wal: wal,
-            all_standbys_voted,
-        }))
+        Ok(self
+            .select_source(election, base)
+            .map(|(source, wal)| VoteTally {
+                base: base.clone(),
+                source: source.clone(),
+                source_wal: wal.clone(),
+                has_better_candidate: self.has_better_candidate(election, base, wal),
+                all_standbys_voted,
+            }))
     }
 
     /// Ends the voting phase once the votes suffice and the grace period for the remaining ones is
@@ -367,7 +333,7 @@ impl<I: VoterId> Node<I> {
                 return self.abort_election(now, reason);
             }
         };
-        if !self.may_be_primary_under(&tally.base) {
+        if !self.may_be_primary() {
             return self.abort_election(
                 now,
                 "the residency policy does not permit this instance to be the primary",
@@ -394,34 +360,7 @@ impl<I: VoterId> Node<I> {
         }
         let term = election.term;
         self.report(FailoverMilestone::Fenced { term });
-        let Some(own_wal) = self.own_wal() else {
-            return self.abort_election(now, self.missing_wal_reason());
-        };
-        match compare_wal(&own_wal.history, own_wal.end, &tally.source_wal.history) {
-            WalRelation::Diverged => {
-                self.abort_election(now, "the WAL history of this instance has diverged");
-            }
-            WalRelation::Prefix if own_wal.end >= tally.source_wal.end => self.catch_up_voters(now),
-            WalRelation::Prefix => {
-                let VoteTally {
-                    source, source_wal, ..
-                } = tally;
-                let history = self.history_with_planned_era(&source_wal, term);
-                if compare_wal(&own_wal.history, own_wal.end, &history) == WalRelation::Diverged {
-                    // Adding the planned era would prune the era in which the local WAL ends.
-                    return self
-                        .abort_election(now, "the WAL history of this instance has diverged");
-                }
-                self.enter_phase(
-                    now,
-                    ElectionPhase::FetchingWal {
-                        source: source.clone(),
-                        end: source_wal.end,
-                    },
-                );
-                self.follow(&source, &history, own_wal.end);
-            }
-        }
+        self.obtain_source_wal(now, term, tally);
     }
 
     /// Returns the instances that can join the new quorum without having voted, or `None` if the

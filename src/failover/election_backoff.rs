@@ -30,6 +30,10 @@ impl<I: VoterId> Node<I> {
         self.failed_elections = (self.failed_elections + 1).min(MAX_DOUBLINGS);
     }
 
+    pub(super) fn is_backoff_exhausted(&self) -> bool {
+        self.failed_elections == MAX_DOUBLINGS
+    }
+
     /// Resets the backoff once a primary is serving.
     pub(super) fn reset_election_backoff(&mut self) {
         self.failed_elections = 0;

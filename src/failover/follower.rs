@@ -1,19 +1,17 @@
 //! Failover protocol: the standby's side. Handles the primary's heartbeats, chooses the upstream to
-//! stream WAL from, starts a rebuild by rewinding or re-cloning the data directory, and detects
-//! that the primary has stopped.
+//! stream WAL from, and detects that the primary has stopped.
 //!
 //! A standby streams only from a serving or newly elected primary. The standby must first *promise*
 //! that primary's *term* (election number), which means that it rejects all lower terms from then
 //! on. A standby always restarts without an upstream (rule 8 in `docs/dev/protocol.md`).
 //!
-//! A standby is marked as rebuilding before its data directory is modified, and its WAL counts in
-//! elections again only after it has caught up. WALs are compared by *era* (the WAL range that one
-//! elected primary wrote), never by timeline. To *detach* is to stop the WAL receiver.
+//! WALs are compared by *era* (the WAL range that one elected primary wrote), never by timeline. To
+//! *detach* is to stop the WAL receiver.
 
 use std::collections::BTreeSet;
 
 use super::history::{EraHistory, WalRelation, compare_wal, held_eras};
-use super::message::{Effect, Message};
+use super::message::Message;
 use super::mutations::Mutation;
 use super::node::{DetachReason, LastHeartbeat, LocalState, Node};
 use super::role::Role;
@@ -121,6 +119,8 @@ impl<I: VoterId> Node<I> {
         self.last_primary_contact = now;
         self.restart_deferred_until = None;
         self.holdoff = None;
+        self.failed_source = None;
+        self.is_stranded = false;
         self.dead_primary_term = None;
         self.step_down_notice = None;
         self.suspicion = None;
@@ -137,7 +137,7 @@ impl<I: VoterId> Node<I> {
                 let end = *end;
                 match compare_wal(&self.persistent.history, end, history) {
                     WalRelation::Prefix => self.follow(primary, history, end),
-                    WalRelation::Diverged => self.start_rebuild(),
+                    WalRelation::Diverged => self.rebuild_from_primary(),
                 }
             }
             LocalState::Following { upstream, end } if upstream == primary => {
@@ -163,19 +163,20 @@ impl<I: VoterId> Node<I> {
                 }
             }
             LocalState::Following { .. } => self.detach(DetachReason::Reset),
-            // The data directory is gone. One that exists but is marked as rebuilding is checked
-            // once PostgreSQL has started.
+            // A data directory that is only marked as rebuilding is checked once PostgreSQL has
+            // started.
             LocalState::Down { .. }
-                if self.persistent.rebuilding && self.persistent.history.is_empty() =>
+                if self.rebuild.is_some()
+                    || (self.persistent.rebuilding && self.persistent.history.is_empty()) =>
             {
-                self.start_rebuild();
+                self.rebuild_from_primary();
             }
             LocalState::Down { .. } | LocalState::Primary => {}
         }
     }
 
     pub(super) fn on_standby_started(&mut self, end: Lsn) {
-        let is_replaced = self.rebuild_running || self.relink_source.is_some();
+        let is_replaced = self.rebuild.is_some() || self.relink_source.is_some();
         if self.local == LocalState::Primary || is_replaced {
             return;
         }
@@ -186,7 +187,7 @@ impl<I: VoterId> Node<I> {
         self.upgrading = false;
         // PostgreSQL starts without an upstream, regardless of any earlier `Follow` effect.
         self.local = LocalState::Detached { end };
-        self.invalidate_unknown_wal(Some(end));
+        self.check_detached_wal();
         self.resume_wal_fetch(end);
         self.try_follow_known_primary();
     }
@@ -233,8 +234,7 @@ impl<I: VoterId> Node<I> {
                 && end >= s.position
         });
         if self.persistent.rebuilding && caught_up {
-            self.persistent.rebuilding = false;
-            self.persist();
+            self.validate_wal();
         }
         self.finish_wal_fetch(from, end);
     }
@@ -254,7 +254,14 @@ impl<I: VoterId> Node<I> {
     }
 
     /// Handles a candidate's request to catch up with it before it proposes the new configuration.
-    pub(super) fn on_catch_up(&mut self, from: I, term: Term, history: &EraHistory, end: Lsn) {
+    pub(super) fn on_catch_up(
+        &mut self,
+        now: Millis,
+        from: I,
+        term: Term,
+        history: &EraHistory,
+        end: Lsn,
+    ) {
         let promised = self.persistent.promised == term
             && self.persistent.coordinator.as_ref() == Some(&from)
             && !self.detaching
@@ -263,8 +270,8 @@ impl<I: VoterId> Node<I> {
             return;
         }
         // The candidate that holds this voter's promise is making progress. A competing candidacy
-        // would make its round fail.
-        self.role = Role::Voter;
+        // would make its round fail, and could wait for the same lagging voter in turn.
+        self.retry_later(now);
         match &self.local {
             LocalState::Detached { end: own_end } if *own_end == end => {
                 self.send(&from, Message::CaughtUp { term, end });
@@ -290,79 +297,6 @@ impl<I: VoterId> Node<I> {
                 }
             }
             _ => {}
-        }
-    }
-
-    // --- Data loss and rebuilds
-
-    /// Marks this instance as rebuilding, and starts the rebuild if a primary is known. The
-    /// instance then votes without a WAL position. The mark is persisted before the data directory
-    /// is modified.
-    pub(super) fn start_rebuild(&mut self) {
-        if self.role != Role::Voter || self.rebuild_running || self.relink_source.is_some() {
-            return;
-        }
-        if !self.persistent.rebuilding {
-            self.persistent.rebuilding = true;
-            self.persist();
-        }
-        let from = self.persistent.configuration.as_ref().map(|config| {
-            let last_heartbeat = self
-                .last_heartbeat
-                .as_ref()
-                .filter(|s| s.term == config.term);
-            (
-                config.primary.clone(),
-                last_heartbeat.map(|s| s.history.clone()),
-            )
-        });
-        if let Some((from, Some(history))) = from
-            && from != self.me
-        {
-            self.local = LocalState::Down { end: None };
-            self.catch_up_target = None;
-            self.rebuild_running = true;
-            self.effects.push(Effect::Rebuild { from, history });
-        }
-    }
-
-    pub(super) fn on_rebuilt(&mut self, history: EraHistory) {
-        self.rebuild_running = false;
-        self.persistent.rebuilding = true;
-        self.persistent.history = history;
-        self.persist();
-        self.local = LocalState::Down { end: None };
-        // Only a heartbeat that arrives after the rebuild can show that this standby has caught up.
-        self.last_heartbeat = None;
-    }
-
-    /// Steps down or aborts the election after PostgreSQL has exited. `wiped` means that the data
-    /// directory is gone too.
-    pub(super) fn on_postgres_lost(&mut self, now: Millis, wiped: bool) {
-        match &self.role {
-            Role::Primary(_) => self.step_down(now, "PostgreSQL stopped on this instance", true),
-            Role::Electing(_) => self.abort_election(now, "PostgreSQL stopped on this instance"),
-            Role::Voter | Role::PreVoting { .. } => {}
-        }
-        self.local = LocalState::Down { end: None };
-        self.catch_up_target = None;
-        self.rebuild_running = false;
-        if wiped {
-            self.role = Role::Voter;
-            if !self.persistent.rebuilding || !self.persistent.history.is_empty() {
-                self.persistent.rebuilding = true;
-                self.persistent.history.clear();
-                self.persist();
-            }
-            self.try_reclone();
-        }
-    }
-
-    pub(super) fn try_reclone(&mut self) {
-        let primary_known =
-            self.last_heartbeat.as_ref().map(|s| s.term) == Some(self.persistent.term_version().0);
-        if primary_known && self.dead_primary_term.is_none() {
-            self.start_rebuild();
         }
     }
 

@@ -24,8 +24,10 @@
 //!
 //! # Modules
 //! - `node`, `step`: the state of one instance, and event dispatch
-//! - `candidate`, `election`, `election_backoff`, `catch_up`, `promotion`: from failure detection
-//!   to promotion
+//! - `candidate`, `election`, `election_backoff`, `wal_source`, `catch_up`, `promotion`: from
+//!   failure detection to promotion
+//! - `permission`: whether the residency policy permits a candidate
+//! - `rebuild`: rewinds and clones
 //! - `primary`, `renewal`, `reconfiguration`, `reconfiguration_plan`: the serving primary
 //! - `step_down`, `candidacy_holdoff`: step-down and switchover
 //! - `upgrade`: major version upgrades
@@ -61,9 +63,11 @@ mod liveness;
 mod message;
 mod mutations;
 mod node;
+mod permission;
 mod persistent_state;
 mod primary;
 mod promotion;
+mod rebuild;
 mod reconfiguration;
 mod reconfiguration_plan;
 mod renewal;
@@ -74,6 +78,7 @@ mod timing;
 mod types;
 mod upgrade;
 mod voter;
+mod wal_source;
 mod witness;
 
 pub use history::{
@@ -84,7 +89,7 @@ pub use message::{
     DesiredConfiguration, Effect, Event, FailoverMilestone, Message, StandbyProgress, WalState,
 };
 pub use node::{DesiredMode, LocalState, Node};
-pub use persistent_state::PersistentState;
+pub use persistent_state::{CompleteWal, PersistentState};
 pub use role::{ElectionPhase, Role};
 pub use timing::Timing;
 pub use types::{Configuration, Durability, Lsn, Millis, SyncQuorum, Term, VoterId};

@@ -232,7 +232,7 @@ pub enum Event<I: VoterId> {
     },
     /// [`Effect::Rebuild`] has completed.
     Rebuilt {
-        /// The eras of the primary from which the data directory was rebuilt.
+        /// The eras of the instance from which the data directory was rebuilt.
         history: EraHistory,
     },
     /// PostgreSQL exited unexpectedly, its volume was lost, or a rebuild failed. Must not be
@@ -246,8 +246,12 @@ pub enum Event<I: VoterId> {
     /// Streaming failed because the upstream cannot continue the local WAL, regardless of what the
     /// era histories indicate.
     StreamingRejected,
+    /// The data directory must be replaced, for example because it was promoted without an election.
+    DataUnusable,
     /// The desired configuration was updated. Only the primary reconfigures the voters in response.
     SpecChanged(DesiredConfiguration<I>),
+    /// The response to [`Effect::ConfirmPermission`], if this instance may be the primary.
+    PermissionConfirmed((Term, u64)),
     /// Requests a switchover to the given instance, or to the best candidate if `None`.
     Switchover(Option<I>),
     /// [`Effect::StopCleanly`] has completed.
@@ -294,6 +298,9 @@ pub enum Effect<I: VoterId> {
         /// The source's eras, to be returned in [`Event::Rebuilt`].
         history: EraHistory,
     },
+    /// Reads from the API server, not from a cache, whether this instance may be the primary. Holds
+    /// the (term, version) of the configuration that omits it, for [`Event::PermissionConfirmed`].
+    ConfirmPermission((Term, u64)),
     /// Makes PostgreSQL enforce the synchronous quorum. Completes with [`Event::QuorumEnforced`].
     EnforceQuorum(SyncQuorum<I>),
     /// Promotes PostgreSQL under the enforced quorum. Completes with [`Event::Promoted`].

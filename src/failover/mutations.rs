@@ -72,4 +72,8 @@ pub(super) enum Mutation {
     SnapshotKeepsIdentity,
     /// An instance reports its WAL position while an upgrade can still move it.
     PositionDuringUpgrade,
+    /// A candidate whose WAL has diverged waits for a primary to rebuild from.
+    NoRebuildWithoutPrimary,
+    /// Only a primary can add an instance to `may_be_primary`.
+    PermissionNeverReturns,
 }

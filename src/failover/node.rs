@@ -17,6 +17,7 @@ use super::history::{Era, EraHistory, MAX_ERAS, newest_eras};
 use super::message::{DesiredConfiguration, Effect, FailoverMilestone, Message};
 use super::mutations::Mutation;
 use super::persistent_state::PersistentState;
+use super::rebuild::RebuildSource;
 use super::role::{CandidacyHoldoff, ElectionPhase, Role};
 use super::timing::Timing;
 use super::types::{Configuration, Durability, Lsn, Millis, SyncQuorum, Term, VoterId};
@@ -53,10 +54,9 @@ pub enum DesiredMode<I: VoterId> {
     /// PostgreSQL is the primary, is being promoted, or has just stopped for a switchover. It is
     /// never started in this mode.
     Primary,
-    /// Rebuild the data directory from the given instance.
-    RebuildFrom(I),
-    /// Rebuild the data directory as soon as a primary is serving.
-    RebuildFromAnyPrimary,
+    /// Rebuild the data directory from [`Node::rebuild_voter`], or else as soon as a primary is
+    /// serving.
+    Rebuild,
     /// Upgrade the data directory to the major version of the given instance.
     RelinkFrom(I),
     /// Stay stopped, because an administrator has fenced the instance.
@@ -116,7 +116,7 @@ pub struct Node<I: VoterId> {
     /// After a switchover, PostgreSQL stays stopped until this instance has voted, but at most
     /// until this time.
     pub(super) restart_deferred_until: Option<Millis>,
-    /// Set while this instance leaves the election to its switchover target.
+    /// Set while this instance does not run for election, because it waits for another one.
     pub(super) holdoff: Option<CandidacyHoldoff<I>>,
     /// When the primary was first considered down, and how long after that this instance runs for
     /// election.
@@ -147,8 +147,16 @@ pub struct Node<I: VoterId> {
     /// The term in which this instance's promotion failed or its PostgreSQL exited as primary. The
     /// peers are notified once the detach has stopped all remaining processes.
     pub(super) pending_step_down_notice: Option<Term>,
-    /// Whether an [`Effect::Rebuild`] is in progress.
-    pub(super) rebuild_running: bool,
+    /// The source of the [`Effect::Rebuild`] in progress.
+    pub(super) rebuild: Option<RebuildSource<I>>,
+    /// Whether the data directory is the result of a rebuild, and only has to catch up.
+    pub(super) is_rebuilt: bool,
+    /// Whether a standby could not stream the WAL that this instance lacks.
+    pub(super) is_stranded: bool,
+    /// The voter from which this candidate last failed to stream or rebuild.
+    pub(super) failed_source: Option<I>,
+    /// The (term, version) in the [`super::Event::PermissionConfirmed`] for the current attempt.
+    pub(super) confirmed_permission: Option<(Term, u64)>,
     /// Whether an upgrade may have changed the data directory since PostgreSQL last ran.
     pub(super) upgrading: bool,
     /// The WAL end with which PostgreSQL has started after an upgrade, during a detach.
@@ -219,7 +227,11 @@ impl<I: VoterId> Node<I> {
             desired: None,
             fenced: false,
             pending_step_down_notice: None,
-            rebuild_running: false,
+            rebuild: None,
+            is_rebuilt: false,
+            is_stranded: false,
+            failed_source: None,
+            confirmed_permission: None,
             upgrading: false,
             end_after_upgrade: None,
             relink_source: None,
@@ -258,6 +270,7 @@ impl<I: VoterId> Node<I> {
                 timeline: 0,
                 start: 0,
             }],
+            complete_wal: None,
         }
     }
 
@@ -332,15 +345,9 @@ impl<I: VoterId> Node<I> {
             // The vote must include the WAL end, which is unknown while PostgreSQL starts. Without
             // it, the candidate would have to wait for a more distant voter.
             _ if self.restart_deferred_until.is_some() => DesiredMode::Primary,
-            _ if self.persistent.rebuilding && self.rebuild_running => self
-                .persistent
-                .configuration
-                .as_ref()
-                .map_or(DesiredMode::RebuildFromAnyPrimary, |c| {
-                    DesiredMode::RebuildFrom(c.primary.clone())
-                }),
+            _ if self.rebuild.is_some() => DesiredMode::Rebuild,
             _ if self.persistent.rebuilding && self.persistent.history.is_empty() => {
-                DesiredMode::RebuildFromAnyPrimary
+                DesiredMode::Rebuild
             }
             _ => DesiredMode::Standby,
         }
@@ -439,8 +446,9 @@ impl<I: VoterId> Node<I> {
     #[must_use]
     pub fn witness_to_read(&self, now: Millis) -> Option<&I> {
         let configuration = self.persistent.configuration.as_ref()?;
-        let is_eligible_standby =
-            configuration.primary != self.me && configuration.may_be_primary.contains(&self.me);
+        let is_eligible =
+            configuration.may_be_primary.contains(&self.me) || self.is_permitted_by_operator();
+        let is_eligible_standby = configuration.primary != self.me && is_eligible;
         let missed_heartbeats =
             now >= self.last_primary_contact + self.timing.heartbeat_interval * 2;
         (is_eligible_standby && missed_heartbeats).then_some(configuration.witness.as_ref())?

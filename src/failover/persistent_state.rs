@@ -6,8 +6,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::history::EraHistory;
-use super::types::{Configuration, Term, VoterId};
+use super::history::{EraHistory, held_eras, newest_eras};
+use super::message::WalState;
+use super::types::{Configuration, Lsn, Term, VoterId};
 
 /// The state that a voter writes to disk before it responds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -19,10 +20,37 @@ pub struct PersistentState<I: VoterId> {
     /// The latest accepted configuration.
     pub configuration: Option<Configuration<I>>,
     /// Whether the data directory is being rewound or re-cloned. The voter then votes without a WAL
-    /// position and does not run for election.
+    /// position.
     pub rebuilding: bool,
     /// The newest eras of the local WAL. An era is the WAL range that one term's primary wrote.
     pub history: EraHistory,
+    /// The WAL that this instance set out to obtain as a candidate, since it last accepted a
+    /// configuration. If it is rebuilt on the way, this replaces the position that its vote lacks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete_wal: Option<CompleteWal>,
+}
+
+/// A WAL that an election has shown to hold every commit that was, or will ever be, acknowledged up
+/// to `term`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct CompleteWal {
+    pub(super) term: Term,
+    /// Has only the last era, which determines the earlier ones.
+    wal: WalState,
+}
+
+impl CompleteWal {
+    pub(super) fn new(term: Term, wal: &WalState) -> Self {
+        let history = newest_eras(held_eras(&wal.history, wal.end).to_vec(), 1);
+        Self {
+            term,
+            wal: WalState { history, ..*wal },
+        }
+    }
+
+    pub(super) fn is_included_in(&self, other: &WalState) -> bool {
+        self.wal.end <= other.end && self.wal.is_prefix_of(&other.history)
+    }
 }
 
 impl<I: VoterId> Default for PersistentState<I> {
@@ -33,6 +61,7 @@ impl<I: VoterId> Default for PersistentState<I> {
             configuration: None,
             rebuilding: false,
             history: EraHistory::new(),
+            complete_wal: None,
         }
     }
 }
@@ -48,6 +77,20 @@ impl<I: VoterId> PersistentState<I> {
             rebuilding: true,
             ..self
         }
+    }
+
+    /// Returns whether a WAL that ends at `end` extends into an era that this voter only knows as
+    /// planned. That happens if it streamed past its catch-up target because the upstream was
+    /// promoted, or followed another instance, in the meantime.
+    pub(super) fn has_unknown_wal(&self, end: Lsn) -> bool {
+        let counted_term = self
+            .complete_wal
+            .as_ref()
+            .map_or(0, |complete| complete.term);
+        let known_term = self.term_version().0.max(counted_term);
+        held_eras(&self.history, end)
+            .last()
+            .is_some_and(|era| era.term > known_term)
     }
 
     /// Returns the (term, version) of the accepted configuration, or (0, 0) if there is none.

@@ -51,13 +51,15 @@ impl<I: VoterId> Node<I> {
             // succeed without them.
             members.extend(lagging.intersection(followers).cloned());
         }
-        let configuration = Configuration {
+        let mut configuration = Configuration {
             term,
             version: 1,
             primary: self.me.clone(),
             sync: SyncQuorum { members, acks },
             ..base
         };
+        // The operator may have permitted this instance since the last primary served.
+        configuration.may_be_primary.insert(self.me.clone());
         self.submit_proposal(now, configuration);
     }
 
@@ -72,6 +74,7 @@ impl<I: VoterId> Node<I> {
         }
         self.observe_configuration(&configuration);
         self.persistent.configuration = Some(configuration.clone());
+        self.persistent.complete_wal = None;
         self.persist();
         self.effects
             .push(Effect::EnforceQuorum(configuration.sync.clone()));
@@ -243,6 +246,8 @@ impl<I: VoterId> Node<I> {
         self.role = Role::Primary(Box::new(primary));
         self.dead_primary_term = None;
         self.holdoff = None;
+        self.failed_source = None;
+        self.is_stranded = false;
         self.step_down_notice = None;
         self.stopping_primary = None;
         self.suspicion = None;
@@ -271,7 +276,7 @@ impl<I: VoterId> Node<I> {
             return;
         }
         // Even a data directory that is marked as rebuilding is used, because no other is left.
-        self.persistent.rebuilding = false;
+        self.validate_wal();
         // Jump well past the term of any election that this instance may have missed.
         let term = self.highest_term.max(self.persistent.promised) + 1_000;
         // No votes are requested from other instances.
@@ -289,9 +294,7 @@ impl<I: VoterId> Node<I> {
             return self.abort_election(now, self.missing_wal_reason());
         }
         // The accepted configuration may predate a policy change that permits this instance.
-        let desired = self.desired.as_ref();
-        let permitted = base.may_be_primary.contains(&self.me)
-            || desired.is_some_and(|d| d.may_be_primary.contains(&self.me));
+        let permitted = base.may_be_primary.contains(&self.me) || self.is_permitted_by_operator();
         if !permitted || self.is_barred(&self.me) {
             return self.abort_election(
                 now,

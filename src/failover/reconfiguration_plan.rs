@@ -56,8 +56,8 @@ impl<I: VoterId> PrimaryState<I> {
                 .cloned()
                 .collect()
         });
-        // Never commit an empty list, because only a primary could fill it again. A barred instance
-        // is not elected in any case.
+        // Never commit an empty list, because no primary could then be elected without the API
+        // server. A barred instance is not elected in any case.
         if let Some(eligible) =
             eligible.filter(|eligible| !eligible.is_empty() && *eligible != old.may_be_primary)
         {
@@ -68,7 +68,8 @@ impl<I: VoterId> PrimaryState<I> {
             });
         }
         let has_obsolete_member = old.sync.members.iter().any(|m| !is_desired(m));
-        let sync = next_quorum(&new, &live, has_obsolete_member);
+        let streaming = self.streaming.keys().cloned().collect();
+        let sync = next_quorum(&new, &live, &streaming, has_obsolete_member);
         if durability != old.durability || sync != old.sync {
             new.sync = sync;
             return Some(new);
@@ -119,11 +120,15 @@ impl<I: VoterId> PrimaryState<I> {
     }
 }
 
-/// Returns the quorum for the `live` standbys, which are currently streaming. `has_obsolete_member`
-/// means that a current member is no longer a desired voter.
+/// Returns the quorum for the `live` standbys, which are desired voters and `streaming`.
+/// `has_obsolete_member` means that a current member is no longer a desired voter.
+///
+/// A change waits for each of its members, and holds up all other changes. It therefore names only
+/// standbys that are streaming.
 fn next_quorum<I: VoterId>(
     new: &Configuration<I>,
     live: &BTreeSet<I>,
+    streaming: &BTreeSet<I>,
     has_obsolete_member: bool,
 ) -> SyncQuorum<I> {
     let old = &new.sync;
@@ -136,21 +141,18 @@ fn next_quorum<I: VoterId>(
     let acks = new.required_acks(0);
     // A quorum that shrank to the live standbys would acknowledge commits that one more failure
     // could lose. With `Required` durability, the members therefore change only so that more live
-    // standbys can confirm commits, or to drop an obsolete member.
+    // standbys can confirm commits, to drop an obsolete member, or along with `acks`.
     let improves_availability =
         !live.is_subset(&old.members) || old.members.intersection(live).count() < acks;
-    if live.len() >= acks && live != &old.members && (improves_availability || has_obsolete_member)
-    {
+    if live.len() >= acks && (improves_availability || has_obsolete_member || acks != old.acks) {
         return SyncQuorum {
             acks,
             members: live.clone(),
         };
     }
-    if acks < old.acks || live.len() >= acks {
-        return SyncQuorum {
-            acks,
-            members: old.members.clone(),
-        };
+    let members = &old.members & streaming;
+    if acks < old.acks && members.len() >= acks.min(old.members.len()) {
+        return SyncQuorum { acks, members };
     }
     old.clone()
 }
@@ -265,8 +267,7 @@ mod tests {
         assert_eq!(second.sync.members, set(&[3]));
         assert_eq!(second.may_be_primary, set(&[1, 3]));
 
-        // An empty list is not proposed. Only a primary could fill it again, and none could be
-        // elected.
+        // An empty list is not proposed.
         desired.may_be_primary = set(&[]);
         let third = next_configuration(&committed, &desired).unwrap();
         assert_eq!(third.may_be_primary, set(&[1, 3]));

@@ -57,6 +57,8 @@ pub enum ElectionPhase<I: VoterId> {
     FetchingWal {
         /// The voter with the most recent WAL.
         source: I,
+        /// The end of the candidate's WAL before it began to stream.
+        start: Lsn,
         /// The end of that voter's WAL.
         end: Lsn,
     },
@@ -99,11 +101,22 @@ pub struct Election<I: VoterId> {
     pub requested_at: Millis,
     /// The term whose primary notified this instance directly that it has stopped or is stopping.
     pub step_down_term: Option<Term>,
+    /// The voter that failed as the source of WAL in an earlier attempt.
+    pub avoided_source: Option<I>,
     /// Whether this is a promotion that an administrator has forced despite data loss (rule 11).
     pub accept_data_loss: bool,
 }
 
 impl<I: VoterId> Election<I> {
+    /// Returns the newest configuration in any vote.
+    pub(super) fn base(&self) -> Option<&Configuration<I>> {
+        let configurations = self
+            .votes
+            .values()
+            .filter_map(|vote| vote.configuration.as_ref());
+        configurations.max_by_key(|config| config.term_version())
+    }
+
     /// Returns the voter from which the candidate is fetching WAL, and the WAL state in its vote.
     pub(super) fn wal_source(&self) -> Option<(&I, &WalState)> {
         let ElectionPhase::FetchingWal { source, .. } = &self.phase else {
@@ -207,16 +220,24 @@ pub enum ReconfigurationStage<I: VoterId> {
     },
 }
 
-/// The period after a switchover in which the former primary does not run for election, so that the
-/// switchover target (`successor`) can win.
+/// A period in which an instance does not run for election, as long as `peer` responds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct CandidacyHoldoff<I: VoterId> {
-    pub(super) successor: I,
-    /// When the successor last sent a message.
+    pub(super) peer: I,
+    pub(super) reason: HoldoffReason,
+    /// When the peer last sent a message.
     pub(super) last_contact: Millis,
     /// When the last liveness probe was sent.
     pub(super) last_probe: Millis,
-    pub(super) deadline: Millis,
     /// Whether this instance has reported that the hold-off is delaying its candidacy.
     pub(super) reported: bool,
+}
+
+/// What an instance expects of the peer that it waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum HoldoffReason {
+    /// The peer is the switchover target, and wins the election by the deadline.
+    Switchover { deadline: Millis },
+    /// The peer is the source of this instance's rebuild.
+    Rebuild,
 }

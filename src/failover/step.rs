@@ -28,8 +28,10 @@ impl<I: VoterId> Node<I> {
             } => self.on_replication_status(now, position, streaming),
             Event::Rebuilt { history } => self.on_rebuilt(history),
             Event::PostgresLost { wiped } => self.on_postgres_lost(now, wiped),
-            Event::StreamingRejected => self.start_rebuild(),
+            Event::StreamingRejected => self.on_streaming_rejected(now),
+            Event::DataUnusable => self.on_data_unusable(now),
             Event::SpecChanged(desired) => self.desired = Some(desired),
+            Event::PermissionConfirmed(version) => self.confirmed_permission = Some(version),
             Event::Switchover(target) => self.start_switchover(now, target.as_ref()),
             Event::StoppedCleanly { end } => self.on_stopped_cleanly(now, end),
             Event::Fence(fenced) => {
@@ -48,7 +50,7 @@ impl<I: VoterId> Node<I> {
     }
 
     pub(super) fn on_message(&mut self, now: Millis, from: I, message: Message<I>) {
-        self.record_successor_contact(now, &from);
+        self.record_holdoff_contact(now, &from);
         match message {
             Message::Heartbeat {
                 configuration,
@@ -88,7 +90,9 @@ impl<I: VoterId> Node<I> {
                 configuration,
             } => self.on_vote(now, from, term, wal, configuration),
             Message::Rejected { term, promised } => self.on_rejected(now, term, promised),
-            Message::CatchUp { term, history, end } => self.on_catch_up(from, term, &history, end),
+            Message::CatchUp { term, history, end } => {
+                self.on_catch_up(now, from, term, &history, end)
+            }
             Message::CaughtUp { term, end } => self.on_caught_up(now, &from, term, end),
             Message::Accept {
                 configuration,

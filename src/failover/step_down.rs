@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::message::{Effect, FailoverMilestone, Message};
 use super::node::{DetachReason, LocalState, Node};
-use super::role::Role;
+use super::role::{HoldoffReason, Role};
 use super::types::{Lsn, Millis, Term, VoterId};
 
 impl<I: VoterId> Node<I> {
@@ -105,7 +105,12 @@ impl<I: VoterId> Node<I> {
         // Hold off only after a clean shutdown. Otherwise, this instance may be the only one with
         // all WAL.
         if let (Some(successor), Some(last_contact), Some(_)) = (&successor, last_contact, end) {
-            self.begin_holdoff(now, successor.clone(), last_contact);
+            let deadline = now + self.timing.promotion_timeout;
+            self.begin_holdoff(
+                successor.clone(),
+                last_contact,
+                HoldoffReason::Switchover { deadline },
+            );
         }
         // Rank this instance behind the other candidates.
         self.step_down_notice = Some((term, successor.clone().filter(|s| *s != self.me)));

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use super::history::{EraHistory, held_eras};
+use super::history::EraHistory;
 use super::message::{FailoverMilestone, Message, WalState};
 use super::mutations::Mutation;
 use super::node::{DetachReason, LocalState, Node};
@@ -214,7 +214,7 @@ impl<I: VoterId> Node<I> {
     /// end of the local WAL, if known.
     pub(super) fn on_detached(&mut self, now: Millis, end: Option<Lsn>) {
         self.detaching = false;
-        let end = self.stable_wal_end(end);
+        let end = self.stable_wal_end(end).filter(|_| self.rebuild.is_none());
         if let Some(term) = self.pending_step_down_notice.take() {
             // The peers had contact with this instance until just now, and would otherwise wait for
             // the full detection timeout.
@@ -224,7 +224,7 @@ impl<I: VoterId> Node<I> {
             end,
         });
         self.catch_up_target = None;
-        self.invalidate_unknown_wal(end);
+        self.check_detached_wal();
         match self.detach_reason.take() {
             Some(DetachReason::Vote { term, to }) => self.vote(now, term, &to),
             Some(DetachReason::Accept {
@@ -236,23 +236,6 @@ impl<I: VoterId> Node<I> {
                 }
             }
             Some(DetachReason::Reset) | None => {}
-        }
-    }
-
-    /// Marks this instance as rebuilding if its WAL extends into an era (one primary's WAL range)
-    /// whose term it has not accepted. This happens if the instance streamed past its catch-up
-    /// target because the upstream was promoted, or followed another instance, in the meantime. The
-    /// origin of that WAL is unknown, so it must not count in an election.
-    pub(super) fn invalidate_unknown_wal(&mut self, end: Option<Lsn>) {
-        let accepted_term = self.persistent.term_version().0;
-        let has_unknown_wal = end.is_some_and(|end| {
-            held_eras(&self.persistent.history, end)
-                .last()
-                .is_some_and(|era| era.term > accepted_term)
-        });
-        if has_unknown_wal && !self.persistent.rebuilding {
-            self.persistent.rebuilding = true;
-            self.persist();
         }
     }
 
@@ -383,6 +366,7 @@ impl<I: VoterId> Node<I> {
             .is_some_and(|c| c.term == term);
         self.promise(term, &primary);
         self.persistent.configuration = Some(new);
+        self.persistent.complete_wal = None;
         self.persist();
         self.send(&primary, Message::Accepted { term, version });
         if !same_term {

@@ -9,6 +9,7 @@
 //! - `hang_detector`: tells a hanging PostgreSQL from a busy one
 //! - `requests`: handles requests for a switchover, a forced promotion or fencing
 //! - `desired_configuration`: derives which instances should vote and may be elected
+//! - `permission`: confirms with the API server that this instance may be the primary
 //! - `effects`: executes the effects
 //! - `operations`, `outcomes`: queue operations on PostgreSQL, and interpret their results
 //! - [`postgres`], `enforce_quorum`, `clean_shutdown`, `restart`: implement those operations
@@ -46,6 +47,7 @@ mod lease_guard;
 mod operations;
 mod outcomes;
 mod peer_directory;
+mod permission;
 mod polls;
 pub mod postgres;
 mod publish;
@@ -69,7 +71,7 @@ use anyhow::Context as _;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-use crate::apiserver::store_view::WitnessStorage;
+use crate::apiserver::store_view::{StoreReader, WitnessStorage};
 use crate::config::InstanceConfig;
 use crate::peers::{PeerEvent, Peers, PeersConfig};
 use crate::poolers::{PollResponder, Poolers};
@@ -88,6 +90,7 @@ use failover_tracker::FailoverTracker;
 use lease_guard::LeaseGuard;
 use operations::{OperationQueue, TERMINATE_TIMEOUT};
 use peer_directory::PeerDirectory;
+use permission::PermissionCheck;
 use polls::PollState;
 use postgres::LocalPostgres;
 use requests::RequestState;
@@ -143,6 +146,7 @@ struct Agent {
     /// The major version that each instance, including this one, last ran.
     majors: BTreeMap<String, u32>,
     witness: WitnessLink,
+    permission: PermissionCheck,
     certificate: watch::Sender<Option<Certificate>>,
     view: watch::Sender<AgentView>,
     directory: PeerDirectory,
@@ -175,6 +179,7 @@ pub fn start(
     volume: &Volume,
     children: &ChildRegistry,
     witness_storage: Arc<dyn WitnessStorage>,
+    store_reader: Arc<dyn StoreReader>,
     clusters: ClusterLink,
 ) -> anyhow::Result<AgentHandle> {
     let identity = volume.ensure_identity()?;
@@ -248,6 +253,7 @@ pub fn start(
         peers,
         majors: BTreeMap::new(),
         witness: WitnessLink::start(me, witness_storage),
+        permission: PermissionCheck::new(store_reader),
         certificate,
         view: view_tx,
         directory: PeerDirectory::default(),
@@ -316,6 +322,7 @@ impl Agent {
                     None
                 }
                 witness_event = self.witness.next_event() => self.on_witness(witness_event),
+                event = self.permission.next_event() => event,
                 () = tokio::time::sleep(interval) => self.process_requests(),
             };
             self.step(event.unwrap_or(Event::Tick)).await;

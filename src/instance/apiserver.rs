@@ -6,7 +6,7 @@
 //! updates the slices. `store_view` defines the channels to the rest of the instance, and accessors
 //! for the `PrivacyDataStore`. The content of the witness belongs to `agent::witness`. Every call
 //! has a timeout, and failures are retried with exponential backoff. PostgreSQL never waits for the
-//! API server, except when an election needs the witness's vote.
+//! API server, except when an election needs the witness's vote or a current permission.
 
 mod endpoint_slices;
 pub mod store_view;
@@ -20,10 +20,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::Client;
 use kube::api::{Api, PostParams};
 use kube::runtime::watcher;
+use kube::{Client, Resource};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -51,10 +52,10 @@ pub fn connect(config: &InstanceConfig) -> (store_view::ApiChannels, JoinSet<()>
     let (desired_tx, desired_rx) = watch::channel(None);
     let mut tasks = JoinSet::new();
     let (client_tx, client) = watch::channel(None);
-    let witness = ConfigMapWitness {
-        client,
+    let object = |name| ApiObject {
+        client: client.clone(),
         namespace: config.namespace.clone(),
-        name: names::witness(&config.store),
+        name,
     };
     let run = run(
         config.clone(),
@@ -67,35 +68,50 @@ pub fn connect(config: &InstanceConfig) -> (store_view::ApiChannels, JoinSet<()>
     let api = store_view::ApiChannels {
         store: store_rx,
         desired_status: desired_tx,
-        witness: Arc::new(witness),
+        witness: Arc::new(object(names::witness(&config.store))),
+        store_reader: Arc::new(object(config.store.clone())),
     };
     (api, tasks)
 }
 
-/// The witness ConfigMap. The caller applies the timeout.
-struct ConfigMapWitness {
+/// An object that is accessed without a watch: the witness ConfigMap, or the store.
+struct ApiObject {
     client: watch::Receiver<Option<Client>>,
     namespace: String,
     name: String,
 }
 
-impl std::fmt::Debug for ConfigMapWitness {
+impl std::fmt::Debug for ApiObject {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ConfigMapWitness")
+        f.debug_struct("ApiObject")
             .field("name", &self.name)
             .finish()
     }
 }
 
-impl ConfigMapWitness {
-    fn api(&self) -> anyhow::Result<Api<ConfigMap>> {
+impl ApiObject {
+    fn api<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(
+        &self,
+    ) -> anyhow::Result<Api<K>> {
         let client = self.client.borrow().clone();
         let client = client.context("the API server client is not initialized yet")?;
         Ok(Api::namespaced(client, &self.namespace))
     }
 }
 
-impl store_view::WitnessStorage for ConfigMapWitness {
+impl store_view::StoreReader for ApiObject {
+    fn read(&self) -> BoxFuture<'_, anyhow::Result<Arc<PrivacyDataStore>>> {
+        async {
+            let store =
+                tokio::time::timeout(REQUEST_TIMEOUT, self.api()?.get(&self.name)).await??;
+            Ok(Arc::new(store))
+        }
+        .boxed()
+    }
+}
+
+/// The caller applies the timeout.
+impl store_view::WitnessStorage for ApiObject {
     fn read(&self) -> BoxFuture<'_, anyhow::Result<Option<ConfigMap>>> {
         async { Ok(self.api()?.get_opt(&self.name).await?) }.boxed()
     }

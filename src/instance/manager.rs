@@ -186,6 +186,7 @@ impl Manager {
             &volume,
             &children,
             Arc::new(witness),
+            api.store_reader,
             ClusterLink::new(&clusters),
         )?;
         let view = ProbeState {

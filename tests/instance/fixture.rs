@@ -23,7 +23,7 @@ use domicile::api::PrivacyDataStore;
 use domicile::api::instance_status::Status;
 use domicile::api::parameters::fingerprint;
 use domicile::api::privacy_data_store::{InstanceRole, InstanceStatus};
-use domicile::instance::apiserver::store_view::{ApiChannels, StatusPatch};
+use domicile::instance::apiserver::store_view::{ApiChannels, StatusPatch, StoreReader};
 use domicile::instance::config::InstanceTiming;
 use domicile::instance::postgres::postmaster::ShutdownMode;
 use domicile::instance::postgres::procfs;
@@ -406,6 +406,7 @@ impl Fixture {
                     store: store.clone(),
                     desired_status: patch_tx.clone(),
                     witness: witness.clone(),
+                    store_reader: Arc::new(WatchedStore(store.clone())),
                 };
                 let run = run_with(manager_config.clone(), api, stopping.clone());
                 let result = Box::pin(run).await;
@@ -686,4 +687,15 @@ pub async fn wait_for_blocked_commit(node: &Node) {
         node.sql(sql).await.as_deref() == Ok("1")
     })
     .await;
+}
+
+/// Answers an instance's direct reads of the store. The fixture's watch never lags.
+#[derive(Debug)]
+struct WatchedStore(watch::Receiver<Option<Arc<PrivacyDataStore>>>);
+
+impl StoreReader for WatchedStore {
+    fn read(&self) -> futures::future::BoxFuture<'_, anyhow::Result<Arc<PrivacyDataStore>>> {
+        let store = self.0.borrow().clone();
+        Box::pin(async { store.ok_or_else(|| anyhow::anyhow!("the API server is unreachable")) })
+    }
 }

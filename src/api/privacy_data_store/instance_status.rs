@@ -93,6 +93,11 @@ pub struct InstanceStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_primary: Option<bool>,
 
+    /// Whether the instance's WAL does not count in the election, because a rewind or clone from the last primary is unfinished. Reported
+    /// by the instance, and only with `noPrimary`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebuilding: Option<bool>,
+
     /// Whether the instance has stopped PostgreSQL because the annotation `domicile.dev/fence` lists it. Reported by the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fenced: Option<bool>,

@@ -182,6 +182,18 @@ impl World {
                     );
                 }
             }
+            Effect::ConfirmPermission(version) => {
+                if self.desired.may_be_primary.contains(&self.slots[i].id) {
+                    let event = SimEvent::NodeEvent {
+                        slot: i,
+                        boot,
+                        run: None,
+                        event: Event::PermissionConfirmed(version),
+                    };
+                    let delay = self.network_delay();
+                    self.schedule(delay, event);
+                }
+            }
             Effect::Promote => self.promote(i),
             Effect::ExtendLease { until } => {
                 let now = self.now;

@@ -68,8 +68,15 @@ impl World {
                 timelines,
                 max_timeline,
             } => {
+                let is_lost = |i| self.lost.contains(&i);
                 let pg = &mut self.slots[slot].pg;
-                if pg.connection.as_ref().is_some_and(|c| c.id == connection)
+                if pg
+                    .connection
+                    .as_ref()
+                    .is_some_and(|c| c.id == connection && is_lost(c.slot))
+                {
+                    self.pull_wal(slot, connection);
+                } else if pg.connection.as_ref().is_some_and(|c| c.id == connection)
                     && pg.state == PostgresState::Standby
                 {
                     pg.wal
@@ -91,6 +98,7 @@ impl World {
                     && let Some(sender) = pg.senders.get_mut(&from)
                     && sender.connection == connection
                 {
+                    sender.last_ack = self.now;
                     sender.flushed = sender.flushed.max(flushed);
                     self.acknowledge_commits(slot);
                 }

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use super::postgres::SimId;
 use super::world::{InstanceSlot, WITNESS_SLOT, World};
-use crate::{Configuration, ElectionObstacle, Node};
+use crate::node::DetachReason;
+use crate::{Configuration, ElectionObstacle, Node, VoterId};
 
 impl World {
     /// Ends all faults, but cuts some instances off until [`World::repair`], and may change the
@@ -38,7 +39,7 @@ impl World {
             .iter()
             .filter(|_| !self.lost.contains(&WITNESS_SLOT));
         self.connected_slots()
-            .filter_map(|slot| slot.disk.configuration.as_ref())
+            .filter_map(|slot| slot.node.as_ref()?.accepted_or_accepting())
             .chain(witness.filter_map(|(witness, _)| witness.configuration.as_ref()))
             .max_by_key(|config| config.term_version())
     }
@@ -82,12 +83,22 @@ impl World {
     }
 }
 
+impl<I: VoterId> Node<I> {
+    /// Returns the configuration that this voter will have once its detach completes.
+    pub(super) fn accepted_or_accepting(&self) -> Option<&Configuration<I>> {
+        match &self.detach_reason {
+            Some(DetachReason::Accept { configuration, .. })
+                if self.is_acceptable(configuration) =>
+            {
+                Some(configuration)
+            }
+            _ => self.persistent.configuration.as_ref(),
+        }
+    }
+}
+
 impl InstanceSlot {
-    /// Returns whether this instance would vote with a WAL position. WAL of a term that it has not
-    /// accepted does not count.
     fn has_valid_wal(&self) -> bool {
-        let last_era = crate::held_eras(&self.disk.history, self.pg.wal.end()).last();
-        let is_accepted = last_era.is_some_and(|era| era.term <= self.disk.term_version().0);
-        self.pg.has_data && !self.disk.rebuilding && is_accepted
+        self.pg.has_data && !self.disk.rebuilding && !self.disk.has_unknown_wal(self.pg.wal.end())
     }
 }

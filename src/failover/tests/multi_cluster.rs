@@ -143,9 +143,16 @@ impl World {
             return;
         }
         let previous = clusters.latest.replace(newest.clone());
+        // The primary's last report from a cluster can name a volume that was replaced since. The
+        // replacement then leaves, and joins again after the next report.
+        let reported = &clusters.received[(newest.primary % 100) as usize];
+        let is_misreported = |id: SimId| {
+            let mut reported = reported.iter().flatten().flatten();
+            reported.any(|old| *old < id && old % 100 == id % 100)
+        };
         let dropped = previous.and_then(|previous| {
-            let mut dropped = previous.voters.difference(&newest.voters);
-            dropped.find(|id| !clusters.removed.contains(*id)).copied()
+            let mut dropped = previous.voters.difference(&newest.voters).copied();
+            dropped.find(|id| !clusters.removed.contains(id) && !is_misreported(*id))
         });
         if let Some(dropped) = dropped {
             let reason = format!("{dropped} was removed although its cluster still wants it");

@@ -168,7 +168,7 @@ pub struct WalSender {
     pub connection: u64,
     pub flushed: Lsn,
     pub since: Millis,
-    pub open: bool,
+    pub last_ack: Millis,
 }
 
 #[derive(Clone, Debug)]

@@ -70,7 +70,7 @@ impl World {
                 connection: id,
                 flushed: 0,
                 since: now,
-                open: true,
+                last_ack: now,
             },
         );
         self.report_progress(i, id);
@@ -388,11 +388,13 @@ impl World {
             return;
         }
         let now = self.now;
-        let pg = &self.slots[i].pg;
+        let wal_sender_timeout = (2 * self.timing.detection_timeout).max(5_000);
+        let pg = &mut self.slots[i].pg;
+        pg.senders
+            .retain(|_, s| now < s.last_ack + wal_sender_timeout);
         let streaming = pg
             .senders
             .iter()
-            .filter(|(_, s)| s.open)
             .map(|(id, s)| {
                 (
                     *id,

@@ -306,11 +306,20 @@ fn recovers_with_distant_regions() {
 
 #[test]
 fn detects_store_that_never_recovers() {
-    let mutation = Some(Mutation::MissedElectionIsIgnored);
-    let failure =
-        (0..200).find_map(|seed| Some((seed, run_schedule(seed, false, mutation).failure?)));
-    println!("{failure:?}");
-    assert!(failure.is_some_and(|(_, f)| f.contains("not recovered")));
+    use Mutation::*;
+    for mutation in [
+        MissedElectionIsIgnored,
+        NoRebuildWithoutPrimary,
+        PermissionNeverReturns,
+    ] {
+        let failure = (0..1_000)
+            .find_map(|seed| Some((seed, run_schedule(seed, false, Some(mutation)).failure?)));
+        println!("{mutation:?}: {failure:?}");
+        assert!(
+            failure.is_some_and(|(_, f)| f.contains("not recovered")),
+            "{mutation:?}"
+        );
+    }
 }
 
 /// Three mutations are not listed, because other rules mask them. No seed below 8,000 exposes

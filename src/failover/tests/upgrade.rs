@@ -117,7 +117,7 @@ impl World {
         self.slots[i].pg.wal.records.extend(next);
         self.deliver_if_same_boot(i, boot, Event::UpgradeEnded);
         if source.is_some() && next.is_none() {
-            self.deliver_if_same_boot(i, boot, Event::StreamingRejected);
+            self.deliver_if_same_boot(i, boot, Event::DataUnusable);
         }
     }
 }

@@ -32,9 +32,15 @@ impl Agent {
             Effect::Rebuild { from, .. } => {
                 info!(
                     from,
-                    "this standby cannot replicate from the primary; the standby's data directory will be rewound or re-cloned"
+                    "this standby cannot stream the WAL that it needs; the standby's data directory will be rewound or re-cloned"
                 );
                 self.following.upstream = None;
+            }
+            Effect::ConfirmPermission(version) => {
+                if let Some(store) = self.directory.store() {
+                    self.permission
+                        .start(store, self.config.instance.clone(), version);
+                }
             }
             Effect::EnforceQuorum(quorum) => self.operations.push(Operation::EnforceQuorum(quorum)),
             Effect::Promote => self.operations.push(Operation::Promote),

@@ -186,6 +186,8 @@ impl Agent {
             AgentInput::Rebuilt(history) => {
                 return Some(Event::Rebuilt { history });
             }
+            AgentInput::RebuildFailed => return Some(Event::PostgresLost { wiped: false }),
+            AgentInput::DataUnusable => return Some(Event::DataUnusable),
             AgentInput::Stranded => return Some(Event::StreamingRejected),
             AgentInput::UseSlot => self.follow_with_slot(),
             AgentInput::SlotsReadyOn(target) => {

@@ -10,7 +10,7 @@ use tracing::{debug, error, warn};
 
 use super::Agent;
 use super::operations::{FailedOperation, Operation, OperationOutcome};
-use domicile_failover::Event;
+use domicile_failover::{DesiredMode, Event};
 
 impl Agent {
     /// Records an operation's result, and returns the event for the state machine, if any.
@@ -57,7 +57,9 @@ impl Agent {
             }
             OperationOutcome::Terminated => {
                 self.lease_guard.release();
-                Some(Event::PostgresLost { wiped: false })
+                // The manager stops PostgreSQL for a rebuild, which the event would end.
+                (self.node.desired_mode() != DesiredMode::Rebuild)
+                    .then_some(Event::PostgresLost { wiped: false })
             }
             OperationOutcome::Failed(operation, error) => {
                 self.on_failure(operation, &error).await;

@@ -30,6 +30,8 @@ impl AgentView {
             sync_standby_names: synchronous_standbys::UNSATISFIABLE_QUORUM.to_owned(),
             quorum_effective_since: None,
             rebuilding: node.persistent_state().rebuilding,
+            lacks_wal: node.persistent_state().rebuilding
+                && node.persistent_state().complete_wal.is_none(),
             has_held_data: node.persistent_state().rebuilding
                 || !node.persistent_state().history.is_empty(),
             addresses: BTreeMap::new(),
@@ -57,7 +59,7 @@ impl Agent {
             false => self.witness.storage_error(),
         };
         let view = AgentView {
-            clone_source: primary.as_deref().and_then(|name| self.clone_source(name)),
+            clone_source: self.clone_source(primary.as_deref()),
             relink_source: match self.node.desired_mode() {
                 DesiredMode::RelinkFrom(voter) => self
                     .directory
@@ -103,20 +105,25 @@ impl Agent {
         });
     }
 
-    /// Returns the primary as a source for cloning or rewinding, unless this instance is the
-    /// primary.
-    fn clone_source(&self, primary: &str) -> Option<UpstreamSource> {
-        if primary == self.config.instance {
-            return None;
-        }
-        let upstream = self.directory.upstream(primary, self.config.port)?;
-        let history = self.node.primary_history()?.clone();
-        let shared = last_common_era(&self.node.persistent_state().history, &history);
+    /// Returns the source for a clone or rewind: the voter that this candidate has chosen, or else
+    /// the primary, unless that is this instance.
+    fn clone_source(&self, primary: Option<&str>) -> Option<UpstreamSource> {
+        let voter = self.node.rebuild_voter();
+        let (name, history) = match voter {
+            Some((voter, history)) => (voter_ids::instance_of(voter), history),
+            None => (
+                primary.filter(|name| *name != self.config.instance)?,
+                self.node.primary_history()?,
+            ),
+        };
+        let upstream = self.directory.upstream(name, self.config.port)?;
+        let shared = last_common_era(&self.node.persistent_state().history, history);
         Some(UpstreamSource {
             upstream,
-            major: self.majors.get(primary).copied(),
+            is_standby: voter.is_some(),
+            major: self.majors.get(name).copied(),
             shared_timeline: shared.map(|era| era.timeline),
-            history,
+            history: history.clone(),
         })
     }
 

@@ -45,10 +45,14 @@ pub enum AgentInput {
     /// The data directory was just initialized and the store's status records it. This instance is
     /// the first voter.
     Bootstrapped,
-    /// A clone or rewind from a primary with this history has completed.
+    /// A clone or rewind from an instance with this history has completed.
     Rebuilt(EraHistory),
-    /// This standby cannot continue to replicate with its current data directory.
+    /// A clone has failed.
+    RebuildFailed,
+    /// The upstream no longer has the WAL that this standby needs.
     Stranded,
+    /// This standby's data directory must be replaced, whatever its upstream.
+    DataUnusable,
     /// Slot synchronization needs the WAL receiver to use its replication slot, which it does not.
     UseSlot,
     /// The named instance, the target of a requested switchover, has all of the primary's failover
@@ -77,7 +81,7 @@ pub struct AgentView {
     pub history: EraHistory,
     /// The instance name of the serving primary, if known.
     pub primary: Option<String>,
-    /// The primary to clone or rewind from.
+    /// The instance to clone or rewind from.
     pub clone_source: Option<UpstreamSource>,
     /// The upgraded instance to relink from.
     pub relink_source: Option<Upstream>,
@@ -91,6 +95,8 @@ pub struct AgentView {
     pub quorum_effective_since: Option<Instant>,
     /// The data directory is being replaced, and does not count toward the quorum.
     pub rebuilding: bool,
+    /// Like `rebuilding`, unless an election has already found the WAL that this instance will get.
+    pub lacks_wal: bool,
     /// Whether this volume holds, or once held, the store's data.
     pub has_held_data: bool,
     /// The most recently learned address of each instance.

@@ -32,6 +32,12 @@ pub struct ApiChannels {
     /// The status and endpoints to write.
     pub desired_status: watch::Sender<Option<StatusPatch>>,
     pub witness: Arc<dyn WitnessStorage>,
+    pub store_reader: Arc<dyn StoreReader>,
+}
+
+/// Reads the store, bypassing any cache.
+pub trait StoreReader: Send + Sync + std::fmt::Debug {
+    fn read(&self) -> BoxFuture<'_, anyhow::Result<Arc<PrivacyDataStore>>>;
 }
 
 /// Storage for the witness object (the tie-breaking voter in elections), with compare-and-swap.

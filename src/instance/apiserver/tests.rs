@@ -207,7 +207,7 @@ async fn witness_replace_requires_unchanged_resource_version() {
         "metadata": {"name": "s-witness", "uid": "u", "resourceVersion": "5", "labels": {"a": "b"}},
     });
     let (client_tx, client) = watch::channel(None);
-    let witness = ConfigMapWitness {
+    let witness = ApiObject {
         client,
         namespace: "n".into(),
         name: names::witness("s"),

@@ -87,6 +87,13 @@ impl Manager {
         });
     }
 
+    fn fail_job(&mut self, reason: String) {
+        if self.rebuild.source.is_some() {
+            let _ = self.channels.agent.input.send(AgentInput::RebuildFailed);
+        }
+        self.record_failure(reason);
+    }
+
     /// Handles the result of a finished job.
     pub(super) fn collect_job(&mut self) {
         if let Some(job) = self.job.take_if(|j| j.task.result.is_some())
@@ -117,22 +124,19 @@ impl Manager {
                 // repeated.
                 Ok(Err(error)) if job.name == REWIND_JOB => {
                     info!(reason = %format!("{error:#}"), "the data directory was not rewound; re-cloning it instead");
-                    self.rebuild.source_history = None;
                     self.rebuild.rewind_failed = true;
                 }
                 // The old version starts without a delay.
                 Ok(Err(error)) if job.name == UPGRADE_JOB => {
                     self.record_upgrade_error(format!("{error:#}"));
                 }
-                Ok(Err(error)) => {
-                    self.rebuild.source_history = None;
-                    self.record_failure(format!("{error:#}"));
+                Err(e) if e.is_cancelled() => {
+                    info!(job = job.name, "restarting from another instance");
                 }
-                Err(e) => {
-                    self.rebuild.source_history = None;
-                    self.record_failure(format!("the {} job exited unexpectedly: {e}", job.name));
-                }
+                Ok(Err(error)) => self.fail_job(format!("{error:#}")),
+                Err(e) => self.fail_job(format!("the {} job exited unexpectedly: {e}", job.name)),
             }
+            self.rebuild.source = None;
             self.disk.content = self.context.volume.content();
             self.rebuild.rewound = is_rewound(&self.context.volume);
         }

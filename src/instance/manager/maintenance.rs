@@ -174,7 +174,11 @@ impl Manager {
                 // The standby was promoted without an election, so it has WAL that no elected
                 // primary wrote. Its data must not count as a valid replica, however much WAL it
                 // has.
-                let _ = self.channels.agent.input.send(agent::AgentInput::Stranded);
+                let _ = self
+                    .channels
+                    .agent
+                    .input
+                    .send(agent::AgentInput::DataUnusable);
                 // A client with a multi-host connection URI would mistake it for the primary.
                 self.stop_postgres("this standby was promoted manually");
                 return;
@@ -518,7 +522,7 @@ impl Manager {
         }
     }
 
-    /// Detects that the primary has removed WAL that this standby needs. PostgreSQL would otherwise
+    /// Detects that the upstream has removed WAL that this standby needs. PostgreSQL would otherwise
     /// request it forever.
     fn check_wal_stream(&mut self, server_status: &server_status::ServerStatus) {
         if server_status.is_streaming() {
@@ -538,13 +542,13 @@ impl Manager {
         }
         // Require a current upstream, so that an error from a former primary does not trigger a
         // re-clone.
-        let is_following = self.channels.agent.view.borrow().upstream.is_some();
-        if self.context.log_events.is_wal_removed()
-            && is_following
-            && since.elapsed() >= self.context.config.timing.stranded_after
-        {
+        let view = self.channels.agent.view.borrow();
+        // A primary may only have to recreate the replication slot. A candidate uses none.
+        let is_due =
+            view.primary.is_none() || since.elapsed() >= self.context.config.timing.stranded_after;
+        if self.context.log_events.is_wal_removed() && view.upstream.is_some() && is_due {
             warn!(
-                "the primary no longer has the WAL that this standby needs; re-cloning the standby"
+                "the upstream instance no longer has the WAL that this standby needs; the standby must be re-cloned"
             );
             self.context.log_events.clear_wal_removed();
             let _ = self.channels.agent.input.send(agent::AgentInput::Stranded);

@@ -53,6 +53,7 @@ impl Manager {
         }
         self.clear_finished_rebuild();
         self.report_wiped_volume();
+        self.cancel_outdated_rebuild();
         self.collect_job();
         self.select_binaries().await;
         self.observe_upgrade();
@@ -101,7 +102,7 @@ impl Manager {
             && installations.has(primary)
         {
             // This volume has missed an upgrade, or has one that the store has abandoned.
-            let _ = self.channels.agent.input.send(AgentInput::Stranded);
+            let _ = self.channels.agent.input.send(AgentInput::DataUnusable);
         }
         let selected = match (self.assigned_role(), primary) {
             (AssignedRole::Rebuild { .. }, Some(primary)) if installations.has(primary) => {
@@ -149,16 +150,10 @@ impl Manager {
             DesiredMode::Primary => AssignedRole::Primary,
             // The agent has been notified of the finished clone but has not updated its view yet.
             // Do not clone again for the same request.
-            DesiredMode::RebuildFrom(_) | DesiredMode::RebuildFromAnyPrimary
-                if self.rebuild.finished =>
-            {
-                AssignedRole::Standby
-            }
-            DesiredMode::RebuildFrom(_) | DesiredMode::RebuildFromAnyPrimary => {
-                AssignedRole::Rebuild {
-                    source_ready: view.clone_source.is_some(),
-                }
-            }
+            DesiredMode::Rebuild if self.rebuild.finished => AssignedRole::Standby,
+            DesiredMode::Rebuild => AssignedRole::Rebuild {
+                source_ready: view.clone_source.is_some(),
+            },
             DesiredMode::RelinkFrom(_) if self.rebuild.relinked => AssignedRole::Standby,
             DesiredMode::RelinkFrom(_) => AssignedRole::Relink,
             DesiredMode::Standby if view.configuration.is_none() => AssignedRole::Unknown,

@@ -1,5 +1,5 @@
-//! The instance manager's rebuild of a standby's data directory from the primary, with `pg_rewind`
-//! or by cloning it.
+//! The instance manager's rebuild of a standby's data directory from another instance, with
+//! `pg_rewind` or by cloning it.
 //!
 //! The failover protocol decides that a data directory must be replaced. This module chooses the
 //! method, and reports the result or the loss of the data to the failover agent, the task that runs
@@ -12,8 +12,9 @@ use crate::agent::AgentInput;
 use crate::apiserver::store_view;
 use crate::postgres::data_directory::VolumeContent;
 use crate::postgres::jobs::{self, CloneSource};
+use crate::postgres::rewind::{self, UpstreamSource};
+use crate::postgres::settings;
 use crate::postgres::volume::{self, RewindState, Volume};
-use crate::postgres::{rewind, settings};
 use domicile_failover::{DesiredMode, EraHistory};
 
 /// The name of the rewind job in metrics.
@@ -21,9 +22,8 @@ pub(super) const REWIND_JOB: &str = "rewind";
 
 /// Progress of rebuilding the data directory.
 pub(super) struct RebuildState {
-    /// The source's WAL history (which primary wrote which range), while a clone or rewind is
-    /// running.
-    pub(super) source_history: Option<EraHistory>,
+    /// The source of the clone or rewind that is running.
+    pub(super) source: Option<UpstreamSource>,
     /// The rebuild has finished, but the agent has not processed that yet.
     pub(super) finished: bool,
     /// Like `finished`, for an attempt to relink.
@@ -44,7 +44,7 @@ pub(super) fn is_rewound(volume: &Volume) -> bool {
 impl RebuildState {
     pub(super) fn from_volume(volume: &Volume) -> Self {
         Self {
-            source_history: None,
+            source: None,
             finished: false,
             relinked: false,
             rewound: is_rewound(volume),
@@ -55,7 +55,7 @@ impl RebuildState {
 
     /// Records that a job succeeded. Returns the source's history if the job was a clone or rewind.
     pub(super) fn finish(&mut self) -> Option<EraHistory> {
-        let history = self.source_history.take()?;
+        let history = self.source.take()?.history;
         self.finished = true;
         self.rewind_failed = false;
         Some(history)
@@ -85,19 +85,25 @@ impl Manager {
         let from = CloneSource {
             is_remote: region(&source.upstream.name) != region(&self.context.config.instance),
             upstream: source.upstream.clone(),
+            is_standby: source.is_standby,
             system_identifier: identifier.to_owned(),
             instance: self.context.config.instance.clone(),
             timeout_seconds: settings::replication_timeout(self.store_cache.detection_seconds()),
             stall_timeout: self.context.config.timing.clone_stall_timeout,
         };
-        self.rebuild.source_history = Some(source.history.clone());
+        self.rebuild.source = Some(source.clone());
+        let role = if source.is_standby {
+            "standby"
+        } else {
+            "primary"
+        };
         // Rewind only once. A data directory that is still unusable afterward must be re-cloned.
         let can_rewind = replace
             && self.disk.data_major() == Some(job_context.binaries.major)
             && !self.rebuild.rewound;
         if can_rewind && !self.rebuild.rewind_failed {
             let description = format!(
-                "rewinding the data directory to primary {} with pg_rewind",
+                "rewinding the data directory to {role} {} with pg_rewind",
                 source.upstream.name
             );
             self.start_job(REWIND_JOB, &description, async move {
@@ -105,11 +111,11 @@ impl Manager {
             });
         } else {
             let description = format!(
-                "cloning the data directory from primary {}",
+                "cloning the data directory from {role} {}",
                 source.upstream.name
             );
             self.start_job("clone", &description, async move {
-                Box::pin(jobs::clone_primary(
+                Box::pin(jobs::clone_instance(
                     &job_context,
                     &from,
                     replace,
@@ -120,6 +126,18 @@ impl Manager {
             if let Some(job) = &mut self.job {
                 job.progress = progress;
             }
+        }
+    }
+
+    /// Cancels a clone or rewind once the agent has chosen another source. The old one may be
+    /// frozen, and the result would not continue the store's WAL.
+    pub(super) fn cancel_outdated_rebuild(&self) {
+        let view = self.channels.agent.view.borrow();
+        if let (Some(job), Some(old), Some(new)) =
+            (&self.job, &self.rebuild.source, &view.clone_source)
+            && (&old.upstream.name, &old.history) != (&new.upstream.name, &new.history)
+        {
+            job.task.handle.abort();
         }
     }
 
@@ -166,10 +184,7 @@ impl Manager {
     /// starts a new one.
     pub(super) fn clear_finished_rebuild(&mut self) {
         let view = self.channels.agent.view.borrow();
-        if !matches!(
-            view.desired_mode,
-            DesiredMode::RebuildFrom(_) | DesiredMode::RebuildFromAnyPrimary
-        ) {
+        if view.desired_mode != DesiredMode::Rebuild {
             self.rebuild.finished = false;
         }
         self.rebuild.relinked &= matches!(view.desired_mode, DesiredMode::RelinkFrom(_));
@@ -178,20 +193,24 @@ impl Manager {
     /// Tells the agent that the volume no longer holds any data, which the agent cannot detect
     /// itself.
     pub(super) fn report_wiped_volume(&mut self) {
-        // Report this only once there is a primary to clone from. Until then, a volume that is
-        // mounted late or is restored keeps counting in elections. An empty volume votes without
+        // If elections need this instance's WAL, wait for a source to clone from. Until then, a
+        // volume that is mounted late or is restored keeps counting. An empty volume votes without
         // data in any case.
+        let view = self.channels.agent.view.borrow();
+        let is_dispensable = view.configuration.as_ref().is_some_and(|c| {
+            view.rebuilding || (c.primary != view.me && !c.sync.members.contains(&view.me))
+        });
         let empty = match &self.disk.content {
             VolumeContent::Empty => true,
             // Only leftovers of this instance's own data count, not unrelated files.
-            VolumeContent::Incomplete(_) => self.channels.agent.view.borrow().has_held_data,
+            VolumeContent::Incomplete(_) => view.has_held_data,
             _ => false,
         };
         let wiped = empty
             && self.postgres.is_none()
             && self.job.is_none()
             && self.store_cache.store.is_some()
-            && self.channels.agent.view.borrow().clone_source.is_some();
+            && (view.clone_source.is_some() || is_dispensable);
         if wiped && !self.rebuild.reported_lost {
             let _ = self.channels.agent.input.send(AgentInput::Wiped);
         }

@@ -429,6 +429,7 @@ impl Manager {
                 .as_ref()
                 .map(|c| c.voters.contains(&view.me)),
             no_primary: view.primary.is_none().then_some(true),
+            rebuilding: (view.primary.is_none() && view.lacks_wal).then_some(true),
             fenced: view.fenced.then_some(true),
             logical_slots: self.slot_sync.local.logical(),
             failover_slots: self.slot_sync.local.failover(),

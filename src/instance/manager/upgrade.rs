@@ -407,7 +407,7 @@ impl Manager {
         let _ = self.channels.agent.input.send(AgentInput::RelinkEnded);
         self.rebuild.relinked = true;
         if error.is_some_and(anyhow::Error::is::<CloneNeeded>) {
-            let _ = self.channels.agent.input.send(AgentInput::Stranded);
+            let _ = self.channels.agent.input.send(AgentInput::DataUnusable);
         }
     }
 

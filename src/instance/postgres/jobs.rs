@@ -1,4 +1,4 @@
-//! Runs the instance manager's long jobs with PostgreSQL's tools: `initdb`, cloning the primary
+//! Runs the instance manager's long jobs with PostgreSQL's tools: `initdb`, cloning an instance
 //! with `pg_basebackup`, and parameter validation. See [`super::rewind`] for `pg_rewind`.
 //!
 //! A new data directory is built in `data.new/` and renamed into place, so a crash leaves only
@@ -143,17 +143,18 @@ fn locale_candidates(major: u32) -> Vec<Vec<&'static str>> {
 /// The source and the timeouts of a clone or rewind.
 #[derive(Clone, Debug)]
 pub struct CloneSource {
-    /// The primary.
     pub upstream: Upstream,
+    /// Whether the source is a standby, because there is no primary.
+    pub is_standby: bool,
     /// The system identifier that the clone must have.
     pub system_identifier: String,
     /// The name of this instance.
     pub instance: String,
-    /// Seconds without a response after which the primary is considered dead.
+    /// Seconds without a response after which the source is considered dead.
     pub timeout_seconds: u32,
     /// How long the job may run without making progress.
     pub stall_timeout: Duration,
-    /// Whether the primary is in another region, so that compression saves time and transfer fees.
+    /// Whether the source is in another region, so that compression saves time and transfer fees.
     pub is_remote: bool,
 }
 
@@ -172,9 +173,9 @@ pub(crate) fn downstream(context: &JobContext, source: &CloneSource, name: &str)
     }
 }
 
-/// Clones the primary with `pg_basebackup`. `replace` indicates that a data directory already
+/// Clones `source` with `pg_basebackup`. `replace` indicates that a data directory already
 /// exists and is to be replaced.
-pub async fn clone_primary(
+pub async fn clone_instance(
     context: &JobContext,
     source: &CloneSource,
     replace: bool,
@@ -189,6 +190,11 @@ pub async fn clone_primary(
         .install_client(&context.run_dir)
         .context("failed to write the replication client certificate")?;
     let conninfo = conninfo::render(&source.upstream, &downstream(context, source, "clone"));
+    // A standby may lack the slot, and receives no WAL that would displace what the clone needs.
+    let slot = match source.is_standby {
+        true => "--no-slot".to_owned(),
+        false => format!("--slot={}", settings::slot_name(&source.instance)),
+    };
     let run = |compression: &str| {
         let mut command = binaries::command(&context.binaries.dir, "pg_basebackup");
         command
@@ -197,7 +203,7 @@ pub async fn clone_primary(
             .arg("-d")
             .arg(&conninfo)
             .args(["--format=plain", "--wal-method=stream", "--checkpoint=fast"])
-            .arg(format!("--slot={}", settings::slot_name(&source.instance)))
+            .arg(&slot)
             .args([
                 "--no-password",
                 "--verbose",

@@ -1,5 +1,6 @@
 //! Rewinds a data directory whose WAL has diverged from the primary's with `pg_rewind`, so that the
-//! instance can rejoin as a standby without a new clone (`pg_basebackup`).
+//! instance can rejoin as a standby without a new clone (`pg_basebackup`). In an election, the
+//! standby with the most recent WAL takes the place of the primary.
 //!
 //! A crashed primary may have WAL that no other instance received. `pg_rewind` fetches only the
 //! changed blocks and takes seconds, whereas a clone takes time proportional to the size of the
@@ -19,6 +20,8 @@
 //! - In PostgreSQL 15 it reads timelines from the control files, which are not updated until the
 //!   first checkpoint after a promotion. This module waits for the primary's checkpoint. A
 //!   directory that crashed before its own checkpoint is re-cloned.
+//! - A standby's control file can lag behind its timeline in every version. This module has it
+//!   updated, and gives up if that does not help.
 //! - The result is consistent only with the primary's WAL up to the end of the rewind, but it
 //!   copies only the WAL that existed at the start. Standbys start without an upstream, so this
 //!   module fetches the rest.
@@ -49,15 +52,17 @@ const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Appended to the instance name to form the session's `application_name`.
 const APPLICATION_NAME_SUFFIX: &str = "rewind";
 
-/// The primary's address and WAL history, for a clone or rewind.
+/// The address and WAL history of the source of a clone or rewind.
 #[derive(Clone, Debug, PartialEq)]
 pub struct UpstreamSource {
     pub upstream: Upstream,
-    /// The primary's major version. Earlier releases do not report it.
+    /// Whether the source is a standby, because there is no primary.
+    pub is_standby: bool,
+    /// The source's major version. Earlier releases do not report it.
     pub major: Option<u32>,
-    /// The eras of the primary's WAL.
+    /// The eras of the source's WAL. A standby's end with one that is only planned.
     pub history: EraHistory,
-    /// The last timeline that the primary has in common with the local data directory, if any.
+    /// The last timeline that the source has in common with the local data directory, if any.
     pub shared_timeline: Option<u32>,
 }
 
@@ -108,7 +113,10 @@ async fn try_rewind(
         certificate,
     )
     .await?;
-    if context.binaries.major < 16 {
+    if origin.is_standby {
+        let timeline = primary.recorded_standby_timeline().await?;
+        check_standby_source(timeline, &switch_points, &origin.history)?;
+    } else if context.binaries.major < 16 {
         primary.ensure_timeline_checkpointed().await?;
     }
     let pg_wal = data_dir.join("pg_wal");
@@ -210,21 +218,43 @@ impl PeerSession {
                 format!("timed out after {QUERY_TIMEOUT:?} reading the primary's timeline")
             })??;
         if !row.try_get(0)? {
-            tokio::time::timeout(CHECKPOINT_TIMEOUT, self.client.batch_execute("CHECKPOINT"))
-                .await
-                .with_context(|| {
-                    format!(
-                        "timed out after {CHECKPOINT_TIMEOUT:?} waiting for a checkpoint on the primary"
-                    )
-                })??;
+            self.checkpoint().await?;
         }
         Ok(())
     }
 
+    /// Returns the timeline that `pg_rewind` will read from a standby's control file.
+    async fn recorded_standby_timeline(&self) -> anyhow::Result<u32> {
+        const TIMELINE_SQL: &str = "SELECT CASE WHEN current_setting('server_version_num')::int < 160000 THEN timeline_id \
+            ELSE greatest(timeline_id, min_recovery_end_timeline) END FROM pg_control_checkpoint(), pg_control_recovery()";
+        // The first request may find a restartpoint to make. One that finds none records the replay
+        // position and its timeline.
+        self.checkpoint().await?;
+        self.checkpoint().await?;
+        let row = tokio::time::timeout(QUERY_TIMEOUT, self.client.query_one(TIMELINE_SQL, &[]))
+            .await
+            .with_context(|| {
+                format!("timed out after {QUERY_TIMEOUT:?} reading the standby's timeline")
+            })??;
+        Ok(row.try_get::<_, i32>(0)?.cast_unsigned())
+    }
+
+    async fn checkpoint(&self) -> anyhow::Result<()> {
+        tokio::time::timeout(CHECKPOINT_TIMEOUT, self.client.batch_execute("CHECKPOINT"))
+            .await
+            .with_context(|| {
+                format!(
+                    "timed out after {CHECKPOINT_TIMEOUT:?} waiting for a checkpoint on the source"
+                )
+            })??;
+        Ok(())
+    }
+
     /// Returns the primary's flush LSN. The query assigns a transaction ID, so that PostgreSQL
-    /// flushes pending WAL even when no client commits.
+    /// flushes pending WAL even when no client commits. A standby returns its replay LSN.
     async fn flush_lsn(&self) -> anyhow::Result<Lsn> {
-        const FLUSH_LSN_SQL: &str = "SELECT pg_current_wal_flush_lsn(), pg_current_xact_id()::text";
+        const FLUSH_LSN_SQL: &str = "SELECT pg_current_wal_flush_lsn(), pg_current_xact_id()::text WHERE NOT pg_is_in_recovery() \
+            UNION ALL SELECT pg_last_wal_replay_lsn(), NULL WHERE pg_is_in_recovery()";
         let row = tokio::time::timeout(QUERY_TIMEOUT, self.client.query_one(FLUSH_LSN_SQL, &[]))
             .await
             .with_context(|| {
@@ -292,6 +322,29 @@ fn is_timeline_ambiguous(
     let next: Option<&Era> = eras.nth(1);
     let unknown = local_switch_lsn.is_none() || next.is_some_and(|era| era.timeline == 0);
     local_timeline > shared && (unknown || local_switch_lsn == next.map(|era| era.start))
+}
+
+/// Checks that `pg_rewind` will find the right point of divergence from a standby whose control
+/// file names `recorded_timeline`.
+fn check_standby_source(
+    recorded_timeline: u32,
+    switch_points: &wal::TimelineHistory,
+    history: &[Era],
+) -> anyhow::Result<()> {
+    let [.., last, planned] = history else {
+        bail!("the standby's timeline is unknown");
+    };
+    ensure!(
+        last.timeline == recorded_timeline,
+        "the standby has not replayed a checkpoint on its timeline yet"
+    );
+    // The local changes between the standby's end and a later switch point would remain.
+    let is_beyond = |(timeline, at): &(u32, Lsn)| *timeline == last.timeline && *at > planned.start;
+    ensure!(
+        !switch_points.iter().any(is_beyond),
+        "the standby's WAL ends before the local timeline begins"
+    );
+    Ok(())
 }
 
 /// Returns the start LSNs of the WAL segments that cover `start..end`.
@@ -407,6 +460,7 @@ mod tests {
                         address: std::net::Ipv4Addr::LOCALHOST.into(),
                         port: 5432,
                     },
+                    is_standby: false,
                     major: None,
                     history: primary_eras.to_vec(),
                     shared_timeline: shared,
@@ -446,6 +500,22 @@ mod tests {
             "no local timeline history"
         );
         assert!(is_ambiguous(2, &[(1, 100)], None, &primary_eras));
+    }
+
+    #[test]
+    fn rejects_standby_that_would_mislead_pg_rewind() {
+        let history = [(2, 2, 100), (4, 3, 200), (6, 0, 300)].map(|(term, timeline, start)| Era {
+            term,
+            timeline,
+            start,
+        });
+        let is_usable = |recorded, switch_points: &[(u32, Lsn)]| {
+            check_standby_source(recorded, &switch_points.to_vec(), &history).is_ok()
+        };
+        assert!(is_usable(3, &[(1, 100)]));
+        assert!(!is_usable(2, &[(1, 100)]));
+        assert!(is_usable(3, &[(1, 100), (2, 200), (3, 300)]));
+        assert!(!is_usable(3, &[(1, 100), (2, 200), (3, 308)]));
     }
 
     #[test]

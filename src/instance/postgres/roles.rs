@@ -51,9 +51,9 @@ pub async fn ensure_replication_role(session: &Session) -> anyhow::Result<()> {
             session.execute(&grant).await?;
         }
     }
-    // In PostgreSQL 15, a rewind must first request a checkpoint (see `rewind`).
-    const LACKS_CHECKPOINT_SQL: &str = "SELECT 1 WHERE current_setting('server_version_num')::int < 160000 \
-        AND NOT pg_has_role($1::text::name, 'pg_checkpoint', 'MEMBER')";
+    // A rewind may first have to request a checkpoint (see `rewind`), as every clone does.
+    const LACKS_CHECKPOINT_SQL: &str =
+        "SELECT 1 WHERE NOT pg_has_role($1::text::name, 'pg_checkpoint', 'MEMBER')";
     if session
         .query_exists(LACKS_CHECKPOINT_SQL, &[REPLICATION_ROLE])
         .await?

@@ -133,9 +133,9 @@ impl Scenario {
                 let instance = next.instances.get_mut(&id)?;
                 let quorum = instance.enforcing.remove(0);
                 let position = instance.wal.len() as u64;
+                let pending = instance.enforcing.len();
                 let quorums = next.quorums.get_mut(&id)?;
-                let at = quorums.iter().position(|r| *r == quorum)?;
-                quorums.drain(..at);
+                quorums.drain(..quorums.len() - pending - 1);
                 if quorums.len() == 1 {
                     next.step(id, Event::QuorumEnforced { quorum, position });
                 }

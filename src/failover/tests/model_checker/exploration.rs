@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use stateright::{Checker, Model};
+use stateright::{Checker, HasDiscoveries, Model};
 
-use super::recovery::RecoveredStates;
+use super::recovery::{RECOVERS, RecoveredStates};
 use super::scenario::Scenario;
 use super::state::{Action, Budget, LATER_PRIMARY_COMMITS, Violation};
 use crate::mutations::Mutation;
@@ -147,7 +147,7 @@ fn scenarios(large: bool) -> Vec<(&'static str, Scenario)> {
                 after_failover: true,
                 budget: scale_budget(Budget {
                     elections: 2,
-                    writes: 0,
+                    crashes: 1,
                     ..budget
                 }),
                 ..three.clone()
@@ -195,7 +195,10 @@ fn every_order_of_events_preserves_invariants() {
             Some(RunLimit::Count(states)) => scenario.checker().target_state_count(states as usize),
             Some(RunLimit::Time(timeout)) => scenario.checker().threads(2).timeout(timeout),
         };
-        let checker = builder.spawn_bfs().join();
+        let checker = builder
+            .finish_when(HasDiscoveries::AnyFailures)
+            .spawn_bfs()
+            .join();
         let later_primary_committed = checker.discovery(LATER_PRIMARY_COMMITS).is_some();
         let states = checker.state_count() as u64;
         let exhaustive = limit.is_none_or(|limit| !limit.is_reached(states, started_at));
@@ -221,9 +224,28 @@ fn every_order_of_events_preserves_invariants() {
             if property != LATER_PRIMARY_COMMITS {
                 let stuck = checker.model().stuck_majority(path.last_state());
                 let actions = path.into_actions();
-                panic!("{name}: {property}: {actions:#?}, stuck majority: {stuck:?}");
+                panic!("{name}: {property}: {actions:?}, stuck majority: {stuck:?}");
             }
         }
+    }
+}
+
+#[test]
+fn search_detects_store_that_never_recovers() {
+    for (mutation, index) in [
+        (Mutation::NoRebuildWithoutPrimary, 7),
+        (Mutation::PermissionNeverReturns, 8),
+    ] {
+        let scenario = Scenario {
+            mutation: Some(mutation),
+            ..scenarios(false).swap_remove(index).1
+        };
+        let checker = scenario.checker().finish_when(HasDiscoveries::AnyFailures);
+        let checker = checker
+            .target_state_count(DEFAULT_STATES as usize)
+            .spawn_bfs()
+            .join();
+        assert!(checker.discovery(RECOVERS).is_some(), "{mutation:?}");
     }
 }
 

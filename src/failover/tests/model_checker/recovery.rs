@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use super::actions::enabled_actions;
 use super::scenario::Scenario;
 use super::state::{Action, Budget, Instance, ModelId, State, WITNESS};
-use crate::{DesiredConfiguration, Event, Millis, Timing, held_eras};
+use crate::{DesiredConfiguration, Event, Millis, Timing};
 
 pub(super) const RECOVERS: &str = "every majority with the commits and a candidate gets a primary";
 const TICK: Millis = 100;
@@ -41,7 +41,7 @@ impl Scenario {
         let instances = || state.instances.iter().filter(|(id, _)| group.contains(id));
         let witness = state.witness.iter().filter(|_| group.contains(&WITNESS));
         let newest = instances()
-            .filter_map(|(_, instance)| instance.disk.configuration.as_ref())
+            .filter_map(|(_, instance)| instance.node.accepted_or_accepting())
             .chain(witness.filter_map(|witness| witness.configuration.as_ref()))
             .max_by_key(|config| config.term_version());
         let with_wal = instances().filter(|(_, instance)| instance.has_valid_wal());
@@ -126,6 +126,13 @@ impl Scenario {
                 return state.failure.is_none();
             }
         }
+        if self.mutation.is_none() {
+            println!("{group:?} did not recover: {:?}", state.failure);
+            state
+                .instances
+                .values()
+                .for_each(|instance| println!("{instance:?}"));
+        }
         false
     }
 
@@ -158,12 +165,8 @@ impl State {
 }
 
 impl Instance {
-    /// Returns whether this instance would vote with a WAL position. WAL of a term that it has not
-    /// accepted does not count.
     fn has_valid_wal(&self) -> bool {
-        let last_era = held_eras(&self.disk.history, self.wal.len() as u64).last();
-        let is_accepted = last_era.is_some_and(|era| era.term <= self.disk.term_version().0);
-        self.has_data && !self.disk.rebuilding && is_accepted
+        self.has_data && !self.disk.rebuilding && !self.disk.has_unknown_wal(self.wal.len() as u64)
     }
 }
 

@@ -70,7 +70,7 @@ impl Scenario {
     }
 
     pub(super) fn node(&self, id: ModelId, disk: &PersistentState<ModelId>) -> Node<ModelId> {
-        let mut node = Node::new(id, disk.clone(), timing(), 0, 1);
+        let mut node = Node::new(id, disk.clone(), timing(), 0, u64::from(id) << 32);
         node.passive = true;
         node.mutation = self.mutation;
         node
@@ -125,6 +125,7 @@ impl Scenario {
                 configuration: Some(config.clone()),
                 rebuilding: false,
                 history: vec![era.clone()],
+                complete_wal: None,
             };
             let mut node = self.node(id, &disk);
             let mut primary_state = None;

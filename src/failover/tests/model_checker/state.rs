@@ -190,6 +190,9 @@ impl State {
                     instance.enforcing.push(quorum.clone());
                     self.quorums.entry(id).or_default().push(quorum);
                 }
+                Effect::ConfirmPermission(version) => {
+                    self.step(id, Event::PermissionConfirmed(version))
+                }
                 Effect::Promote => instance.promoting = instance.disk.configuration.clone(),
                 Effect::StopCleanly
                 | Effect::Upgrade

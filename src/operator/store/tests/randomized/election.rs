@@ -127,6 +127,7 @@ impl Simulation {
             }
             Effect::Persist(_)
             | Effect::Rebuild { .. }
+            | Effect::ConfirmPermission(_)
             | Effect::ExtendLease { .. }
             | Effect::StopCleanly
             | Effect::Upgrade
