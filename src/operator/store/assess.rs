@@ -3,6 +3,7 @@
 //!
 //! - `ready`: the `Ready`, `Reconciling` and `Stalled` conditions
 //! - `available`: the `Available` and `Durable` conditions
+//! - `outage`: why a store that accepts no writes is stalled
 //! - `fault_tolerance`: the `FaultTolerant` condition
 //! - `on_hold`: the status of a store whose reconciliation is on hold
 //! - `instance_statuses`: the entries of `status.instances`
@@ -16,6 +17,7 @@ pub mod available;
 mod fault_tolerance;
 mod instance_statuses;
 mod on_hold;
+pub mod outage;
 mod ready;
 mod retained_volumes;
 

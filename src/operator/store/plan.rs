@@ -279,6 +279,7 @@ fn plan_phases(
         fencing_delay,
         rotation_delay,
         tolerance_delay,
+        assess::outage::remaining_grace(store, now).filter(|rest| !rest.is_zero()),
         update.time_slot_delay,
         window_start.map(|start| {
             start

@@ -12,6 +12,7 @@ mod external;
 mod failover;
 mod finalizer;
 mod node_drains;
+mod outages;
 mod ownership;
 mod pending_changes;
 mod pods;

@@ -5,6 +5,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::AssessmentInput;
 use super::available::available_condition;
+use super::outage;
 use crate::common::pods::{container_error, unschedulable_reason};
 use crate::common::progress::Progress;
 use crate::store::annotations::is_fenced;
@@ -43,6 +44,8 @@ pub(super) enum Severity {
     ResidencyViolation,
     /// An instance cannot recover without user action.
     InstanceFailed,
+    /// The store accepts no writes, and will not resume by itself.
+    Outage,
     /// A region has no usable node for an instance.
     NoNode,
     NotReady,
@@ -106,6 +109,10 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
             .flatten()
             .map(|text| StoreIssue::new(Severity::InvalidSpec, reasons::INVALID, text)),
     );
+    issues.extend(outage::explain(input).map(|(reason, text)| StoreIssue {
+        needs_user_action: true,
+        ..StoreIssue::new(Severity::Outage, reason, text)
+    }));
     let no_node_text = no_node_message(input.topology, input.placement);
     if !no_node_text.is_empty() {
         let reason = reasons::NO_LAWFUL_NODE;

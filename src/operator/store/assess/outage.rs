@@ -1,0 +1,248 @@
+//! Explains why a store has stopped accepting writes and will not resume by itself: what it waits
+//! for, and what an administrator can do. The result makes the store `Stalled`.
+//!
+//! An instance that is starting, rewinding or cloning counts as available, however long it takes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kube::ResourceExt;
+
+use super::AssessmentInput;
+use super::available::available_condition;
+use crate::common::pods::{container_error, is_pod_ready, unschedulable_reason};
+use crate::store::instances::Instance;
+use crate::store::recorded_status::instance_status;
+use crate::store::remote_clusters;
+use domicile_api::PrivacyDataStore;
+use domicile_api::conditions::{AVAILABLE, reasons};
+use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
+use domicile_failover::{Configuration, ElectionObstacle};
+use domicile_rules::residency::NodeFacts;
+use domicile_rules::whatif::{Voter, instance_name, quorum_configuration};
+
+/// How long an outage lasts before it is reported. A failover or a restart ends sooner.
+const GRACE_PERIOD: Duration = Duration::from_secs(20);
+
+/// Returns the rest of the grace period, or `None` unless the status records an outage.
+pub fn remaining_grace(store: &PrivacyDataStore, now: Timestamp) -> Option<Duration> {
+    let mut conditions = store.status.iter().flat_map(|s| &s.conditions);
+    let outage = conditions.find(|c| c.type_ == AVAILABLE && c.status == "False")?;
+    let elapsed = now.duration_since(outage.last_transition_time.0);
+    Some(GRACE_PERIOD.saturating_sub(elapsed.try_into().unwrap_or_default()))
+}
+
+/// Returns the condition reason and the message, if the store is stalled.
+pub(super) fn explain(input: &AssessmentInput<'_>) -> Option<(&'static str, String)> {
+    remaining_grace(input.store, input.now).filter(Duration::is_zero)?;
+    let quorum = quorum_configuration(input.store)?;
+    let reason =
+        available_condition(input.store, &input.workload.pods, Some(input.leader.name)).reason;
+    let message = match reason {
+        reasons::NO_PRIMARY => explain_missing_primary(input, &quorum),
+        reasons::STANDBYS_MISSING => explain_blocked_commits(input, &quorum),
+        _ => None,
+    };
+    Some((reason, message?))
+}
+
+fn explain_missing_primary(
+    input: &AssessmentInput<'_>,
+    quorum: &Configuration<Voter>,
+) -> Option<String> {
+    let entry = |voter: &Voter| instance_status(input.store, instance_name(voter));
+    // A primary that restarts PostgreSQL in place, as in an upgrade, keeps sending heartbeats.
+    if input.instances.iter().any(|i| is_catching_up(input, i)) {
+        return None;
+    }
+    let absences: Vec<(&Voter, &str)> = quorum
+        .voters
+        .iter()
+        .filter_map(|voter| Some((voter, absence(input, quorum, voter)?)))
+        .collect();
+    let select = |has: &dyn Fn(&Voter) -> bool| -> BTreeSet<Voter> {
+        quorum
+            .voters
+            .iter()
+            .filter(|voter| has(voter))
+            .cloned()
+            .collect()
+    };
+    let connected = select(&|voter| absences.iter().all(|(absent, _)| *absent != voter));
+    let with_wal = select(&|voter| entry(voter).is_none_or(|e| e.rebuilding != Some(true)));
+    let candidates = select(&|voter| {
+        let permitted = entry(voter).and_then(|e| e.may_be_primary);
+        permitted.unwrap_or_else(|| quorum.may_be_primary.contains(voter))
+    });
+    let force = format!(
+        "If they are lost for good, restore a backup, or run `kubectl domicile switchover {} INSTANCE --accept-data-loss`",
+        input.store.name_any()
+    );
+    let (cause, advice) = match quorum.election_obstacle(&connected, &with_wal, &candidates) {
+        Some(ElectionObstacle::NoMajority) => (
+            format!("only {} of {} voters are available, which is not a majority", connected.len(), quorum.voters.len()),
+            format!("Bring the missing instances back. {force}"),
+        ),
+        Some(ElectionObstacle::CommitsMissing) => {
+            let holders = quorum.sync.members.iter().chain([&quorum.primary]);
+            let missing = holders.filter(|voter| !connected.contains(*voter));
+            (
+                format!("acknowledged commits may exist only on {}", names(missing)),
+                format!("Bring one of them back. {force}"),
+            )
+        }
+        Some(ElectionObstacle::NoCandidate) => (
+            "the residency policy does not permit any available voter to be the primary".to_owned(),
+            "Bring back an instance in a region that permits a primary, correct its node's region label, or permit a primary in \
+             another of the store's regions"
+                .to_owned(),
+        ),
+        None if input.instances.iter().any(|i| is_starting(input, i)) || is_starting_elsewhere(input.store) => return None,
+        // An instance that was cut off during the outage has left a report that still looks current.
+        None => (
+            "the instances cannot agree on one".to_owned(),
+            "Check that their nodes are running and can reach each other".to_owned(),
+        ),
+    };
+    let absences = absences
+        .iter()
+        .map(|(voter, why)| format!("; {} {why}", instance_name(voter)));
+    Some(format!(
+        "no primary can be elected: {cause}{}. {advice}",
+        absences.collect::<String>()
+    ))
+}
+
+fn explain_blocked_commits(
+    input: &AssessmentInput<'_>,
+    quorum: &Configuration<Voter>,
+) -> Option<String> {
+    let mut standbys = input
+        .instances
+        .iter()
+        .filter(|i| i.name != input.leader.name);
+    // A new store's standbys are not voters yet.
+    let has_standbys = quorum.data_voters().count() > 1;
+    let is_coming = standbys.any(|i| is_catching_up(input, i) || is_pod_starting(input, i))
+        || is_starting_elsewhere(input.store);
+    let waited_for = quorum
+        .data_voters()
+        .filter(|voter| **voter != quorum.primary);
+    (has_standbys && !is_coming).then(|| {
+        format!(
+            "commits are blocked until {} of the standbys {} stream from the primary. Bring the missing instances back, or set \
+             spec.durability to Preferred to acknowledge commits without them",
+            quorum.required_acks(usize::MAX),
+            names(waited_for)
+        )
+    })
+}
+
+/// Returns why `voter` takes no part in elections, as the rest of a sentence.
+fn absence(
+    input: &AssessmentInput<'_>,
+    quorum: &Configuration<Voter>,
+    voter: &Voter,
+) -> Option<&'static str> {
+    let (store, name) = (input.store, instance_name(voter));
+    if quorum.witness.as_ref() == Some(voter) {
+        let mut entries = store.status.iter().flat_map(|s| &s.instances);
+        let is_silent =
+            entries.any(|e| e.no_primary == Some(true) && e.witness_silent == Some(true));
+        return is_silent.then_some("cannot vote");
+    }
+    if remote_clusters::is_remote(store, name) {
+        let ready = remote_clusters::remote_status(store, name).and_then(|e| e.ready);
+        return ready
+            .is_none()
+            .then_some("is unreachable in another Kubernetes cluster");
+    }
+    let Some((instance, entry)) = input
+        .instances
+        .iter()
+        .find(|i| i.name == name)
+        .zip(instance_status(store, name))
+    else {
+        return Some("has been removed");
+    };
+    if entry
+        .id
+        .as_ref()
+        .is_some_and(|id| *voter != format!("{name}/{id}"))
+    {
+        return Some("has lost its volume");
+    }
+    local_absence(input, instance, entry).or_else(|| {
+        // Every instance that runs and reaches the API server has reported the outage by now.
+        (entry.no_primary != Some(true) && !is_pod_starting(input, instance))
+            .then_some("is unreachable")
+    })
+}
+
+fn local_absence(
+    input: &AssessmentInput<'_>,
+    instance: &Instance<'_>,
+    entry: &InstanceStatus,
+) -> Option<&'static str> {
+    let Some(pod) = instance
+        .pod
+        .filter(|pod| pod.metadata.deletion_timestamp.is_none())
+    else {
+        return Some("has no running pod");
+    };
+    let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref());
+    let is_lost_node = |n: &NodeFacts| {
+        Some(&n.name) == node && !n.usable && !input.topology.draining_nodes.contains(&n.name)
+    };
+    if unschedulable_reason(pod).is_some()
+        || pod.status.as_ref().and_then(container_error).is_some()
+    {
+        Some("cannot start")
+    } else if !is_pod_ready(Some(pod)) && input.topology.nodes.iter().any(is_lost_node) {
+        Some("is on a node that is not ready or is tainted")
+    } else if entry.fenced == Some(true) {
+        Some("is fenced")
+    } else {
+        (entry.role == Some(InstanceRole::Failed)).then_some("has failed")
+    }
+}
+
+/// Returns the instance's report if nothing keeps it from running.
+fn report_if_present<'a>(
+    input: &AssessmentInput<'a>,
+    instance: &Instance<'_>,
+) -> Option<&'a InstanceStatus> {
+    instance_status(input.store, &instance.name)
+        .filter(|entry| local_absence(input, instance, entry).is_none())
+}
+
+fn is_pod_starting(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> bool {
+    let phase = instance
+        .pod
+        .and_then(|pod| pod.status.as_ref()?.phase.as_deref());
+    phase != Some("Running") && report_if_present(input, instance).is_some()
+}
+
+/// Returns whether the instance's pod or its PostgreSQL is starting.
+fn is_starting(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> bool {
+    is_pod_starting(input, instance)
+        || report_if_present(input, instance)
+            .is_some_and(|e| e.role == Some(InstanceRole::Starting))
+}
+
+fn is_starting_elsewhere(store: &PrivacyDataStore) -> bool {
+    let mut remote = store.status.iter().flat_map(|s| &s.elsewhere);
+    // Readiness is known only while the instance's cluster is reporting.
+    remote.any(|e| e.role == Some(InstanceRole::Starting) && e.ready.is_some())
+}
+
+/// Returns whether the instance is in contact with a primary, or is one, but does not serve yet.
+fn is_catching_up(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> bool {
+    report_if_present(input, instance)
+        .is_some_and(|e| e.no_primary != Some(true) && e.ready == Some(false))
+}
+
+fn names<'a>(voters: impl Iterator<Item = &'a Voter>) -> String {
+    Vec::from_iter(voters.map(|voter| instance_name(voter))).join(", ")
+}

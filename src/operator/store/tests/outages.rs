@@ -1,0 +1,136 @@
+//! Tests that a store which cannot resume writes by itself is `Stalled`, and names what it lacks.
+
+use std::time::Duration;
+
+use jiff::SignedDuration;
+
+use super::world::{World, sample_world};
+use domicile_api::conditions::{self, reasons};
+use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
+
+/// Returns a store whose primary `consumers-1` has the synchronous standbys `members`, and applies
+/// `report` to each instance's status. `consumers-3` may not be the primary.
+fn store_with(members: &[u32], report: impl Fn(u32, &mut InstanceStatus)) -> World {
+    let mut world = sample_world();
+    world.settle();
+    world.update_store(|store| {
+        let status = store.status.as_mut().unwrap();
+        let quorum = status.configuration.as_mut().unwrap();
+        quorum.sync_members = members.iter().map(|n| format!("consumers-{n}/v")).collect();
+        quorum.acks = 1;
+        for (number, entry) in (1..).zip(&mut status.instances) {
+            report(number, entry);
+        }
+    });
+    world
+}
+
+fn report_no_primary(entry: &mut InstanceStatus) {
+    entry.role = Some(InstanceRole::Standby);
+    entry.ready = Some(false);
+    entry.no_primary = Some(true);
+}
+
+/// Returns the reason and message of `Stalled` after the grace period, if the condition is true.
+fn stalled(mut world: World) -> Option<(String, String)> {
+    for _ in 0..2 {
+        world.write_status(&world.plan());
+        assert_eq!(world.condition(conditions::AVAILABLE).0, "False");
+        assert_eq!(world.condition(conditions::STALLED).0, "False");
+    }
+    assert_eq!(world.plan().requeue_after, Some(Duration::from_secs(20)));
+    world.now += SignedDuration::from_secs(20);
+    world.write_status(&world.plan());
+    let (status, reason, message) = world.condition(conditions::STALLED);
+    (status == "True").then_some((reason, message))
+}
+
+fn assert_stalled(world: World, expected_reason: &str, expected: &str) {
+    let (reason, message) = stalled(world).unwrap();
+    assert_eq!(reason, expected_reason);
+    assert!(message.contains(expected), "{message}");
+}
+
+#[test]
+fn names_the_voters_that_a_majority_lacks() {
+    let world = store_with(&[2, 3], |n, entry| match n {
+        1 => {}
+        _ => {
+            report_no_primary(entry);
+            entry.fenced = Some(n == 2);
+        }
+    });
+    let expected = "only 1 of 3 voters are available, which is not a majority; consumers-1 is unreachable; consumers-2 is fenced. \
+        Bring the missing instances back";
+    assert_stalled(world, reasons::NO_PRIMARY, expected);
+}
+
+#[test]
+fn names_the_instances_that_have_the_commits() {
+    let world = store_with(&[2, 3], |n, entry| {
+        if n != 1 {
+            report_no_primary(entry);
+            entry.rebuilding = Some(n == 2);
+        }
+    });
+    let expected = "acknowledged commits may exist only on consumers-1; consumers-1 is unreachable";
+    assert_stalled(world, reasons::NO_PRIMARY, expected);
+}
+
+#[test]
+fn names_the_residency_policy_if_no_candidate_is_left() {
+    let mut world = store_with(&[3], |n, entry| {
+        if n != 1 {
+            report_no_primary(entry);
+        }
+    });
+    let node = world.observed.workload.pods[1].spec.as_mut().unwrap();
+    node.node_name = Some("e1".into());
+    let expected = "the residency policy does not permit any available voter to be the primary";
+    let (_, message) = stalled(world).unwrap();
+    assert!(message.contains(expected), "{message}");
+}
+
+#[test]
+fn is_stalled_if_nothing_explains_the_missing_primary() {
+    let world = store_with(&[2, 3], |_, entry| report_no_primary(entry));
+    assert_stalled(
+        world,
+        reasons::NO_PRIMARY,
+        "Check that their nodes are running and can reach each other",
+    );
+}
+
+#[test]
+fn is_not_stalled_while_a_candidate_is_rebuilt_or_the_primary_restarts() {
+    let rebuilds = store_with(&[3], |n, entry| match n {
+        1 => {}
+        2 => {
+            report_no_primary(entry);
+            entry.role = Some(InstanceRole::Starting);
+        }
+        _ => report_no_primary(entry),
+    });
+    assert_eq!(stalled(rebuilds), None);
+    let restarts = store_with(&[2, 3], |n, entry| {
+        entry.ready = Some(false);
+        if n == 1 {
+            entry.role = Some(InstanceRole::Starting);
+        }
+    });
+    assert_eq!(stalled(restarts), None);
+}
+
+#[test]
+fn blocked_commits_stall_the_store_unless_a_standby_is_catching_up() {
+    let blocked = |standby_ready| {
+        store_with(&[2, 3], |n, entry| match n {
+            1 => entry.commits_wait = Some(true),
+            _ => entry.ready = Some(standby_ready),
+        })
+    };
+    // A standby that is cut off has left its last report.
+    let expected = "commits are blocked until 1 of the standbys consumers-2, consumers-3 stream from the primary";
+    assert_stalled(blocked(true), reasons::STANDBYS_MISSING, expected);
+    assert_eq!(stalled(blocked(false)), None);
+}
