@@ -79,6 +79,9 @@ impl<I: VoterId> Node<I> {
         if self.persistent.rebuilding {
             rank += config.may_be_primary.len() + 3;
         }
+        if self.volume_full {
+            rank += 2 * config.may_be_primary.len() + 4;
+        }
         Millis::try_from(rank).unwrap_or(0)
     }
 

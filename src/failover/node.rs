@@ -144,6 +144,8 @@ pub struct Node<I: VoterId> {
     pub(super) desired: Option<DesiredConfiguration<I>>,
     /// Whether an administrator has fenced this instance, which then does not run for election.
     pub(super) fenced: bool,
+    /// Whether this instance's volume is full. It then runs for election after all others.
+    pub(super) volume_full: bool,
     /// The term in which this instance's promotion failed or its PostgreSQL exited as primary. The
     /// peers are notified once the detach has stopped all remaining processes.
     pub(super) pending_step_down_notice: Option<Term>,
@@ -226,6 +228,7 @@ impl<I: VoterId> Node<I> {
             catch_up_target: None,
             desired: None,
             fenced: false,
+            volume_full: false,
             pending_step_down_notice: None,
             rebuild: None,
             is_rebuilt: false,
@@ -518,6 +521,10 @@ impl<I: VoterId> Node<I> {
 
     pub fn set_timing(&mut self, timing: Timing) {
         self.timing = timing;
+    }
+
+    pub fn set_volume_full(&mut self, is_full: bool) {
+        self.volume_full = is_full;
     }
 
     /// Returns whether a candidate is waiting for this instance to catch up.

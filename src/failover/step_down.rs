@@ -35,6 +35,23 @@ impl<I: VoterId> Node<I> {
         self.suspect_primary(now, announce);
     }
 
+    /// Returns the standbys to which this primary can switch over.
+    #[must_use]
+    pub fn possible_successors(&self) -> Vec<I> {
+        let Role::Primary(primary) = &self.role else {
+            return Vec::new();
+        };
+        let config = &primary.committed;
+        let is_suitable = |id: &&I| {
+            **id != self.me
+                && !self.is_barred(id)
+                && config.sync.members.contains(id)
+                && primary.streaming.contains_key(id)
+        };
+        let eligible = config.may_be_primary.iter();
+        eligible.filter(is_suitable).cloned().collect()
+    }
+
     /// Starts a switchover to `target`, or to the first suitable standby if `None`.
     pub(super) fn start_switchover(&mut self, now: Millis, target: Option<&I>) {
         let Role::Primary(primary) = &self.role else {
@@ -46,28 +63,16 @@ impl<I: VoterId> Node<I> {
         if self.upgrading {
             return self.step_down(now, "the upgrade was interrupted", true);
         }
-        let is_suitable = |id: &I| {
-            let config = &primary.committed;
-            *id != self.me
-                && config.may_be_primary.contains(id)
-                && !self.is_barred(id)
-                && config.sync.members.contains(id)
-                && primary.streaming.contains_key(id)
-        };
+        let suitable = self.possible_successors();
         let successor = match target {
-            Some(target) if is_suitable(target) => Some(target.clone()),
+            Some(target) if suitable.contains(target) => Some(target.clone()),
             Some(_) => {
                 return self.report(FailoverMilestone::Blocked(
                     "the instance chosen for the switchover is not permitted to be the primary, or is not streaming as a synchronous \
                      standby",
                 ));
             }
-            None => primary
-                .committed
-                .may_be_primary
-                .iter()
-                .find(|id| is_suitable(id))
-                .cloned(),
+            None => suitable.first().cloned(),
         };
         if let Some(primary) = self.primary_mut() {
             primary.switchover = Some(successor);

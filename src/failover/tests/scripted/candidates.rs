@@ -346,3 +346,17 @@ fn restarted_candidate_waits_full_detection_timeout() {
     assert!(delay(1, era(2, 2, 100), 3_000) < 2_000);
     assert!(delay(2, era(1, 1, 0), 3_000) < 2_000);
 }
+
+#[test]
+fn instance_with_full_volume_runs_for_election_after_the_others() {
+    let first_request_time = |name, is_full| {
+        let mut node = standby(name);
+        node.set_volume_full(is_full);
+        let is_request = |e: &Effect<_>| matches!(e, Effect::Send(_, Message::PreVote { .. }));
+        let mut times = (0..30_000).step_by(10);
+        let time = times.find(|now| node.step(*now, Event::Tick).iter().any(is_request));
+        time.unwrap()
+    };
+    assert!(first_request_time("b", false) < first_request_time("c", false));
+    assert!(first_request_time("b", true) > first_request_time("c", false));
+}
