@@ -190,6 +190,8 @@ pub mod reasons {
     pub const UNSCHEDULABLE: &str = "Unschedulable";
     /// The primary's PVC no longer exists.
     pub const VOLUME_LOST: &str = "VolumeLost";
+    /// The volume of an instance is full.
+    pub const VOLUME_FULL: &str = "VolumeFull";
     /// A rolling update of the instances is in progress.
     pub const UPDATING: &str = "Updating";
     /// PostgreSQL is not running with the requested parameters.

@@ -31,6 +31,12 @@ impl Quantity {
             .ok()
     }
 
+    /// Returns the value without its fraction, for example in bytes. A negative value becomes zero.
+    #[must_use]
+    pub fn whole_units(self) -> u64 {
+        u64::try_from(self.0.max(0) / NANOS_PER_UNIT).unwrap_or(u64::MAX)
+    }
+
     /// Returns this quantity increased by `percent`.
     #[must_use]
     pub fn increased_by_percent(self, percent: u8) -> Self {

@@ -7,11 +7,12 @@ use domicile_api::conditions::{self, reasons};
 use domicile_api::privacy_data_store::PrivacyDataStoreStatus;
 
 /// Returns whether the store has a serving primary, even one whose commits are waiting for
-/// standbys.
+/// standbys or whose volume is full.
 pub(super) fn has_serving_primary(status: &PrivacyDataStoreStatus) -> bool {
     let is_serving = |c: &Condition| {
         c.type_ == conditions::AVAILABLE
-            && (c.status == "True" || c.reason == reasons::STANDBYS_MISSING)
+            && (c.status == "True"
+                || [reasons::STANDBYS_MISSING, reasons::VOLUME_FULL].contains(&c.reason.as_str()))
     };
     status.conditions.iter().any(is_serving)
 }

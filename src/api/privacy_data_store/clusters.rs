@@ -271,6 +271,7 @@ impl PrivacyDataStore {
             ready: remote.ready,
             durable: remote.durable,
             commits_wait: remote.commits_wait,
+            volume_full: remote.volume_full,
             term: remote.term,
             feature_level: remote.feature_level,
             records_erasures: remote.records_erasures,

@@ -45,7 +45,7 @@ pub struct InstanceStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<InstanceRole>,
 
-    /// Whether the instance is ready. A primary is ready when it accepts writes. A standby is ready when it streams WAL from the primary.
+    /// Whether the instance is ready. A primary is ready when it serves clients. A standby is ready when it streams WAL from the primary.
     /// Reported by the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready: Option<bool>,
@@ -57,6 +57,10 @@ pub struct InstanceStatus {
     /// Whether commits are blocked until a missing synchronous standby returns. Reported by the primary only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commits_wait: Option<bool>,
+
+    /// Whether the instance's volume is full, so that writes to it fail. Reported by the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_full: Option<bool>,
 
     /// IP address at which the other instances reach this instance. Reported by the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -299,7 +303,7 @@ pub struct InstanceElsewhere {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<InstanceRole>,
 
-    /// Whether the remote instance is ready. A primary is ready when it accepts writes. A standby is ready when it streams WAL from the
+    /// Whether the remote instance is ready. A primary is ready when it serves clients. A standby is ready when it streams WAL from the
     /// primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready: Option<bool>,
@@ -311,6 +315,10 @@ pub struct InstanceElsewhere {
     /// Whether commits are blocked until a missing synchronous standby returns. Set for the primary only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commits_wait: Option<bool>,
+
+    /// Whether the remote instance's volume is full, so that writes to it fail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_full: Option<bool>,
 
     /// Election term of the latest failover configuration (`status.configuration`) that the remote instance has received.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -42,6 +42,9 @@ pub fn switchover_blocker(store: &PrivacyDataStore, name: &str) -> Option<String
     if is_fenced(store, name) {
         return Some("the instance is fenced; unfence it first".to_owned());
     }
+    if entry.volume_full == Some(true) {
+        return Some("the volume of the instance is full; increase spec.storage.size".to_owned());
+    }
     if entry.ready != Some(true) {
         let message = entry.message.as_deref().unwrap_or("no reason reported");
         return Some(format!("the instance is not ready: {message}"));

@@ -17,6 +17,7 @@ use super::spec_version;
 use crate::common::context::Context;
 use crate::common::references::ReferenceCaches;
 use crate::common::work_queue::{ObjectKey, Priority, WorkQueue};
+use crate::store::full_volumes::full_volumes_outage;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels};
 use domicile_rules::residency::{NodeFacts, RegionMatch, is_identified_by_labels, locate_node};
 
@@ -202,7 +203,8 @@ pub(super) fn hash_store_for_workflows(store: &PrivacyDataStore) -> u64 {
     grants.sort_by(|a, b| a.workflow.cmp(&b.workflow));
     let remote = status.iter().flat_map(|s| &s.elsewhere);
     let remote: BTreeSet<_> = remote.map(|i| &i.name).collect();
-    hash((spec_version(store), instances, remote, grants))
+    let outage = full_volumes_outage(store);
+    hash((spec_version(store), instances, remote, grants, outage))
 }
 
 /// Returns the keys whose fingerprint is new or has changed.

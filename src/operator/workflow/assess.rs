@@ -23,6 +23,7 @@ use crate::common::effective_policy::{Problem, summarize_problems};
 use crate::common::metadata::{DESK, GATEWAY, PORTAL, WORKER};
 use crate::common::pods::{container_error, is_pod_ready, unschedulable_reason};
 use crate::common::progress::Progress;
+use crate::store::full_volumes::full_volumes_outage;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
 use domicile_api::names::rights as names;
@@ -251,6 +252,8 @@ pub fn assess(
         (Progress::Stalled, summarize_problems(problems))
     } else if findings.deleting {
         (Progress::Reconciling, deletion_message(observed))
+    } else if let Some(message) = full_ledger_message(observed) {
+        (Progress::Stalled, (reasons::VOLUME_FULL, message))
     } else if !findings.waiting_for.is_empty() {
         let message = findings.waiting_for.join("; ");
         (Progress::Reconciling, (reasons::STARTING, message))
@@ -295,6 +298,16 @@ pub fn assess(
     draft.conditions.push(hardened_condition(observed));
     draft.conditions.extend(findings.keys_condition.clone());
     draft
+}
+
+/// Returns a message with a remedy if the ledger's store accepts no writes while it has a full volume.
+fn full_ledger_message(observed: &ObservedState) -> Option<String> {
+    let store = observed.ledger_store()?;
+    let full_volumes = full_volumes_outage(store)?;
+    Some(format!(
+        "requests can be neither accepted nor completed, because the ledger's store {} accepts no writes; {full_volumes}",
+        store.name_any()
+    ))
 }
 
 /// Returns the reason for a workflow that is not ready: `Degraded` if it was ready before,

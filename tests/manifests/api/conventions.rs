@@ -82,7 +82,7 @@ type ConventionCheck = fn(&SchemaNode<'_>) -> Option<String>;
 
 /// Boolean fields that will never need a third value, each with the reason. A path that starts
 /// with a dot stands for every field of that name.
-const ALLOWED_BOOLEANS: [(&str, &str); 35] = [
+const ALLOWED_BOOLEANS: [(&str, &str); 37] = [
     (
         "PrivacyDataStore.spec.postgres.upgrade.trustFunctions",
         "an acknowledgment: it is given or not",
@@ -172,6 +172,10 @@ const ALLOWED_BOOLEANS: [(&str, &str); 35] = [
         "as in status.instances[]",
     ),
     (
+        "PrivacyDataStore.status.elsewhere[].volumeFull",
+        "as in status.instances[]",
+    ),
+    (
         "PrivacyDataStore.status.elsewhere[].witnessSilent",
         "as in status.instances[]",
     ),
@@ -186,6 +190,10 @@ const ALLOWED_BOOLEANS: [(&str, &str); 35] = [
     (
         "PrivacyDataStore.status.instances[].commitsWait",
         "an observation: standbys that a commit needs are missing or aren't",
+    ),
+    (
+        "PrivacyDataStore.status.instances[].volumeFull",
+        "an observation: the volume has space or doesn't",
     ),
     (
         "PrivacyDataStore.status.instances[].witnessSilent",

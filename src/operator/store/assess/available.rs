@@ -9,6 +9,7 @@ use kube::ResourceExt;
 
 use crate::common::pods::is_pod_ready;
 use crate::store::build::{DRAIN_ADVICE, commits_need_all_instances, is_in_node_maintenance};
+use crate::store::full_volumes::{full_instances, full_volumes_message};
 use crate::store::primary::instance_name;
 use crate::store::remote_clusters;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
@@ -29,6 +30,28 @@ pub struct AvailabilityInput<'a> {
 
 /// Returns the `Available` condition: whether the store accepts writes.
 pub(crate) fn available_condition(
+    store: &PrivacyDataStore,
+    pods: &[Pod],
+    primary: Option<&str>,
+) -> ConditionDraft {
+    let condition = serving_condition(store, pods, primary);
+    let (Some(primary), Some(full_volumes)) = (primary, full_volumes_message(store)) else {
+        return condition;
+    };
+    let effect = match condition.reason {
+        reasons::NO_PRIMARY => return condition,
+        _ if full_instances(store).contains(&primary) => {
+            format!("writes fail on primary {primary}")
+        }
+        reasons::STANDBYS_MISSING => condition.message,
+        _ => return condition,
+    };
+    let message = format!("{effect}; {full_volumes}");
+    ConditionDraft::new(conditions::AVAILABLE, false, reasons::VOLUME_FULL, message)
+}
+
+/// Returns the `Available` condition of a store whose volumes have free space.
+fn serving_condition(
     store: &PrivacyDataStore,
     pods: &[Pod],
     primary: Option<&str>,

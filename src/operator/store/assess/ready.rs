@@ -11,6 +11,7 @@ use crate::common::progress::Progress;
 use crate::store::annotations::is_fenced;
 use crate::store::declared;
 use crate::store::external;
+use crate::store::full_volumes::full_volumes_message;
 use crate::store::import;
 use crate::store::instances::Instance;
 use crate::store::lifecycle::{is_creation_permitted, is_primary_volume_lost};
@@ -42,6 +43,8 @@ pub(super) enum Severity {
     VolumeLost,
     /// The `Resident` condition is false, for example because data is in a forbidden region.
     ResidencyViolation,
+    /// An instance has no free space, which may also be why it has failed.
+    VolumeFull,
     /// An instance cannot recover without user action.
     InstanceFailed,
     /// The store accepts no writes, and will not resume by itself.
@@ -128,6 +131,7 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
         issues.push(StoreIssue::new(Severity::ResidencyViolation, reason, text));
     }
     issues.extend(lost_volume_issue(input));
+    issues.extend(full_volume_issue(input));
     let pooler_issues = pooler::readiness_issue(input.store, input.children).into_iter();
     issues.extend(pooler_issues.map(|text| StoreIssue::new(Severity::Minor, None, text)));
     let external_issue =
@@ -229,7 +233,8 @@ fn durability_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
 /// example because its primary is in another cluster.
 fn availability_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
     let condition = available_condition(input.store, &input.workload.pods, Some(input.leader.name));
-    (condition.status != Some(true))
+    // Full volumes are an issue of their own.
+    (condition.status != Some(true) && condition.reason != reasons::VOLUME_FULL)
         .then(|| StoreIssue::new(Severity::Minor, None, condition.message))
 }
 
@@ -292,6 +297,24 @@ fn lost_volume_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
     Some(StoreIssue {
         needs_user_action: survivors.is_empty(),
         ..StoreIssue::new(Severity::VolumeLost, reasons::VOLUME_LOST, message)
+    })
+}
+
+/// Returns an issue if a volume is full. It needs no user action while volumes are being expanded.
+fn full_volume_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
+    let mut message = full_volumes_message(input.store)?;
+    let provisioned = storage::provisioned_condition(
+        input.store,
+        &input.workload.pvcs,
+        input.storage_classes,
+        input.instances,
+    );
+    if provisioned.status != Some(true) {
+        message = format!("{message}; {}", provisioned.message);
+    }
+    Some(StoreIssue {
+        needs_user_action: provisioned.reason != reasons::RESIZING,
+        ..StoreIssue::new(Severity::VolumeFull, reasons::VOLUME_FULL, message)
     })
 }
 

@@ -5,8 +5,9 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 
 use super::super::step::Step;
+use super::super::switchover_target::switchover_blocker;
 use super::world::{World, sample_world, set_size};
-use domicile_api::conditions::{PROVISIONED, READY, reasons};
+use domicile_api::conditions::{AVAILABLE, PROVISIONED, READY, STALLED, reasons};
 use domicile_api::labels;
 
 fn size(pvc: &PersistentVolumeClaim) -> String {
@@ -162,6 +163,58 @@ fn reports_driver_error_during_expansion() {
         ),
         "{message}"
     );
+}
+
+fn set_volume_full(world: &mut World, index: usize, is_full: bool) {
+    world.update_store(|s| {
+        s.status.as_mut().unwrap().instances[index].volume_full = is_full.then_some(true);
+    });
+    let plan = world.plan();
+    world.write_status(&plan);
+}
+
+#[test]
+fn store_whose_primary_has_a_full_volume_is_neither_ready_nor_available() {
+    let mut world = settled_world();
+    set_volume_full(&mut world, 0, true);
+    for (kind, expected) in [(READY, "False"), (AVAILABLE, "False"), (STALLED, "True")] {
+        let (status, reason, message) = world.condition(kind);
+        assert_eq!((&*status, &*reason), (expected, reasons::VOLUME_FULL));
+        let remedy = "the volume of consumers-1 is full: increase spec.storage.size (now 1Gi)";
+        assert!(message.contains(remedy), "{message}");
+    }
+    set_volume_full(&mut world, 0, false);
+    assert_eq!(world.condition(READY).0, "True");
+    assert_eq!(world.condition(AVAILABLE).0, "True");
+}
+
+#[test]
+fn full_standby_affects_availability_only_if_commits_wait() {
+    let mut world = settled_world();
+    set_volume_full(&mut world, 1, true);
+    assert_eq!(world.condition(READY).1, reasons::VOLUME_FULL);
+    assert_eq!(world.condition(AVAILABLE).0, "True");
+    assert!(switchover_blocker(&world.observed.store, "consumers-2").is_some());
+    world.update_store(|s| s.status.as_mut().unwrap().instances[0].commits_wait = Some(true));
+    set_volume_full(&mut world, 2, true);
+    let (_, reason, message) = world.condition(AVAILABLE);
+    assert_eq!(reason, reasons::VOLUME_FULL);
+    let cause = "the volumes of consumers-2, consumers-3 are full";
+    assert!(message.contains(cause), "{message}");
+}
+
+#[test]
+fn full_volume_that_is_being_expanded_does_not_stall_the_store() {
+    let mut world = settled_world();
+    set_spec_size(&mut world, "2Gi");
+    for pvc in &mut world.observed.workload.pvcs {
+        set_size(pvc, "2Gi");
+        let status = serde_json::json!({ "capacity": { "storage": "1Gi" } });
+        pvc.status = serde_json::from_value(status).unwrap();
+    }
+    set_volume_full(&mut world, 0, true);
+    assert_eq!(world.condition(READY).1, reasons::VOLUME_FULL);
+    assert_eq!(world.condition(STALLED).0, "False");
 }
 
 #[test]

@@ -208,3 +208,27 @@ fn reports_unknown_demand_although_ledger_is_reachable() {
         "Unknown"
     );
 }
+
+#[test]
+fn workflow_is_not_ready_while_a_full_volume_stops_its_ledger() {
+    let mut cluster = settled_cluster();
+    let ledger = cluster.observed.workflow.spec.ledger_ref.name.clone();
+    let mut ready = |available: &str| {
+        cluster.update_store(&ledger, |store| {
+            let status = store.status.as_mut().unwrap();
+            status.instances[0].volume_full = Some(true);
+            status.conditions = serde_json::from_value(json!([{
+                "type": "Available", "status": available, "reason": "R", "message": "m",
+                "lastTransitionTime": "2026-11-22T12:00:00Z",
+            }]))
+            .unwrap();
+        });
+        cluster.settle();
+        cluster.condition(conditions::READY)
+    };
+    let (status, reason, message) = ready("False");
+    assert_eq!((&*status, &*reason), ("False", reasons::VOLUME_FULL));
+    assert!(message.contains("spec.storage.size"), "{message}");
+    // An instance with space has taken over.
+    assert_eq!(ready("True").0, "True");
+}

@@ -1,0 +1,38 @@
+//! Describes the instances of a store that report a full volume, in any of its Kubernetes clusters.
+
+use domicile_api::{PrivacyDataStore, conditions};
+
+/// Returns the names of the instances whose volumes are full, in alphabetical order.
+pub(super) fn full_instances(store: &PrivacyDataStore) -> Vec<&str> {
+    let local = store.status.iter().flat_map(|s| &s.instances);
+    let remote = store.status.iter().flat_map(|s| &s.elsewhere);
+    let mut names: Vec<&str> = local
+        .map(|e| (&e.name, e.volume_full))
+        .chain(remote.map(|e| (&e.name, e.volume_full)))
+        .filter(|(_, is_full)| *is_full == Some(true))
+        .map(|(name, _)| name.as_str())
+        .collect();
+    names.sort_unstable();
+    names
+}
+
+/// Returns a message with a remedy if any volume is full.
+pub(super) fn full_volumes_message(store: &PrivacyDataStore) -> Option<String> {
+    let subject = match full_instances(store).as_slice() {
+        [] => return None,
+        [name] => format!("the volume of {name} is"),
+        names => format!("the volumes of {} are", names.join(", ")),
+    };
+    Some(format!(
+        "{subject} full: increase spec.storage.size (now {}), or free up space",
+        store.spec.storage.size
+    ))
+}
+
+/// Like `full_volumes_message`, but only while the store accepts no writes.
+#[must_use]
+pub fn full_volumes_outage(store: &PrivacyDataStore) -> Option<String> {
+    let mut store_conditions = store.status.iter().flat_map(|s| &s.conditions);
+    store_conditions.find(|c| c.type_ == conditions::AVAILABLE && c.status == "False")?;
+    full_volumes_message(store)
+}
