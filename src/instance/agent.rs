@@ -8,6 +8,7 @@
 //! - `polls`: polls PostgreSQL's replication state
 //! - `hang_detector`: tells a hanging PostgreSQL from a busy one
 //! - `requests`: handles requests for a switchover, a forced promotion or fencing
+//! - `full_volume`: reacts to a full volume on this instance or its peers
 //! - `desired_configuration`: derives which instances should vote and may be elected
 //! - `permission`: confirms with the API server that this instance may be the primary
 //! - `effects`: executes the effects
@@ -41,6 +42,7 @@ mod enforce_quorum;
 mod envelope;
 mod failover_tracker;
 mod freeze;
+mod full_volume;
 mod hang_detector;
 mod inputs;
 mod lease_guard;
@@ -87,6 +89,7 @@ use domicile_failover::{Event, Node, Role, Timing};
 use domicile_shared::clock::boottime_ms;
 use domicile_shared::tls::Certificate;
 use failover_tracker::FailoverTracker;
+use full_volume::KnownSpace;
 use lease_guard::LeaseGuard;
 use operations::{OperationQueue, TERMINATE_TIMEOUT};
 use peer_directory::PeerDirectory;
@@ -145,6 +148,7 @@ struct Agent {
     connected_addresses: watch::Receiver<BTreeMap<String, IpAddr>>,
     /// The major version that each instance, including this one, last ran.
     majors: BTreeMap<String, u32>,
+    space: KnownSpace,
     witness: WitnessLink,
     permission: PermissionCheck,
     certificate: watch::Sender<Option<Certificate>>,
@@ -252,6 +256,7 @@ pub fn start(
         connected_addresses: peers.connected_addresses(),
         peers,
         majors: BTreeMap::new(),
+        space: KnownSpace::default(),
         witness: WitnessLink::start(me, witness_storage),
         permission: PermissionCheck::new(store_reader),
         certificate,

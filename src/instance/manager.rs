@@ -11,6 +11,7 @@
 //! - `report`, [`readiness`] and `remote_status` publish the status of this instance and of
 //!   instances in remote clusters.
 //! - `archiver` supervises the process that uploads WAL and base backups.
+//! - `full_volume` detects a full volume, and keeps a reserve of space on it.
 //! - `import` supervises the import of an existing database.
 //! - `upgrade` schedules the steps of a major version upgrade.
 //! - `job` runs long operations in the background and wakes the loop when they finish.
@@ -27,6 +28,7 @@
 mod apply;
 mod archiver;
 mod configuration;
+mod full_volume;
 mod import;
 mod job;
 mod lifecycle;
@@ -57,6 +59,7 @@ use anyhow::Context as _;
 use tokio::sync::watch;
 
 use self::archiver::ArchiverSupervisor;
+use self::full_volume::SpaceState;
 use self::job::{BackgroundTask, Job};
 use self::logical_slots::SlotSync;
 use self::maintenance::MaintenanceState;
@@ -136,6 +139,7 @@ pub struct Manager {
     context: ManagerContext,
     channels: Channels,
     disk: DiskState,
+    space: SpaceState,
     store_cache: StoreCache,
     secrets: MountedSecrets,
     retry: RetryState,
@@ -227,6 +231,7 @@ impl Manager {
                 published,
                 reported_term: 0,
             },
+            space: SpaceState::default(),
             secrets: MountedSecrets::default(),
             retry: RetryState::default(),
             postgres: None,

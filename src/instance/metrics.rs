@@ -68,6 +68,7 @@ pub struct Metrics {
     unauthorized_clients_terminated: Counter,
     job_seconds: Family<WorkLabels, FloatGauge>,
     free_bytes: Gauge,
+    volume_full: Gauge,
     size_bytes: Gauge,
     archive_sent: Counter,
     /// The byte count that the current WAL archiver last reported.
@@ -106,6 +107,7 @@ impl Default for Metrics {
             unauthorized_clients_terminated: Counter::default(),
             job_seconds: Family::default(),
             free_bytes: Gauge::default(),
+            volume_full: Gauge::default(),
             size_bytes: Gauge::default(),
             archive_sent: Counter::default(),
             last_archive_sent: AtomicU64::default(),
@@ -202,6 +204,11 @@ impl Default for Metrics {
             "Free space on the volume",
             Unit::Bytes,
             m.free_bytes.clone(),
+        );
+        r.register(
+            "volume_full",
+            "1 while the volume is full",
+            m.volume_full.clone(),
         );
         r.register_with_unit(
             "volume_size",
@@ -363,6 +370,10 @@ impl Metrics {
     pub fn set_volume_space(&self, free: u64, size: u64) {
         self.free_bytes.set(saturating_i64(free));
         self.size_bytes.set(saturating_i64(size));
+    }
+
+    pub fn set_volume_full(&self, is_full: bool) {
+        self.volume_full.set(i64::from(is_full));
     }
 
     /// Renders all metrics in OpenMetrics text format.

@@ -20,6 +20,7 @@
 //! # Files
 //! - `volume`: the layout of the data volume
 //! - `volume_growth`: decides when to expand that volume
+//! - `volume_space`: decides whether that volume is full
 //! - `data_directory`: inspects PGDATA
 //! - `wal`: reads WAL positions and timeline histories
 //! - `jobs`: runs `initdb`, clones the primary and validates parameters
@@ -68,6 +69,7 @@ pub mod stat_statements;
 pub mod usage;
 pub mod volume;
 pub mod volume_growth;
+pub mod volume_space;
 pub mod wal;
 pub mod wal_size;
 pub mod watchdog;

@@ -528,6 +528,9 @@ fn describe_sqlstate(code: &str) -> String {
         "42P01" => "a table does not exist",
         "53100" => "the disk is full",
         "53300" => "too many connections",
+        "55000" => {
+            "the server or an object is not in the required state, for example during recovery"
+        }
         "55P03" => "another session holds a conflicting lock",
         "57014" => "the statement timed out or was canceled",
         _ => return format!("error {code}"),

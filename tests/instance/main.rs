@@ -30,6 +30,7 @@ mod drill_databases;
 mod drivers;
 mod failover;
 mod freeze;
+mod full_volume;
 mod history;
 mod import;
 mod key_replication;

@@ -31,7 +31,8 @@ impl Agent {
         let idle = !self.operations.is_running() && !self.operations.has_queued();
         let detached = matches!(self.node.local_state(), LocalState::Detached { .. })
             && *self.node.role() == Role::Voter
-            && !durable.rebuilding;
+            && !durable.rebuilding
+            && !self.lacks_space_to_stream();
         let promotion_pending = configuration.term == durable.promised
             && durable.coordinator.as_ref() == Some(&configuration.primary)
             && configuration.primary != self.postgres.me

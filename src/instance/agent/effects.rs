@@ -12,6 +12,7 @@ use super::envelope::Envelope;
 use super::operations::Operation;
 use super::upstream::UpstreamState;
 use super::{Agent, voter_ids};
+use crate::postgres::volume_space::SpaceLevel;
 use domicile_failover::{Effect, FailoverMilestone, Message, PersistentState};
 
 /// A logical replication slot survives an upgrade only if its consumer has read all changes.
@@ -106,6 +107,7 @@ impl Agent {
             to,
             address: self.config.address,
             major: self.majors.get(&self.config.instance).copied(),
+            low_space: self.space.level != SpaceLevel::Ample,
             message,
         };
         match envelope.encode() {

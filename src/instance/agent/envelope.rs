@@ -20,6 +20,13 @@ pub(super) struct Envelope {
     /// The major version that the sender's PostgreSQL last started with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) major: Option<u32>,
+    /// Whether the sender's volume has too little space for a switchover to it.
+    #[serde(
+        default,
+        rename = "lowSpace",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub(super) low_space: bool,
     pub(super) message: Message<String>,
 }
 
@@ -97,6 +104,7 @@ mod tests {
                 to: voter.clone(),
                 address: Ipv6Addr::from(u128::MAX).into(),
                 major: Some(18),
+                low_space: true,
                 message,
             };
             let body = envelope.encode().unwrap();

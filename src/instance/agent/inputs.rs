@@ -49,6 +49,7 @@ impl Agent {
                 }
                 self.majors
                     .extend(envelope.major.map(|major| (from, major)));
+                self.space.record_peer(&envelope.from, envelope.low_space);
                 self.clusters.record_heartbeat(&envelope.message);
                 self.failover_tracker.observe_message(&envelope.message);
                 Some(Event::Message {
@@ -161,6 +162,7 @@ impl Agent {
                         .await;
                 }
             }
+            AgentInput::Space(level) => self.set_space_level(level),
             AgentInput::Wiped => {
                 if !self.node.persistent_state().history.is_empty()
                     || !self.node.persistent_state().rebuilding

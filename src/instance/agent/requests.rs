@@ -86,8 +86,8 @@ impl Agent {
         self.next_switchover_event(&store)
     }
 
-    /// Returns the event for a switchover that the store requests, at most once per
-    /// `RETRY_INTERVAL` for the same target and term.
+    /// Returns the event for a switchover that the store requests or a full volume calls for, at
+    /// most once per `RETRY_INTERVAL` for the same target and term.
     fn next_switchover_event(&mut self, store: &PrivacyDataStore) -> Option<Event<String>> {
         let checkpoint = self.requests.checkpoint.take();
         // A switchover would abort the restart and become a failover to any standby.
@@ -104,6 +104,8 @@ impl Agent {
         let configuration = self.node.serving_configuration()?;
         let target = if store_view::is_leaving(store, &self.config.instance) {
             None
+        } else if let Some(successor) = self.successor_with_space(store) {
+            Some(successor)
         } else {
             let target = store_view::switchover_target(store)?;
             if target == self.config.instance || waiting_for_slots {
@@ -140,7 +142,8 @@ impl Agent {
             return None;
         }
         self.requests.last_switchover = Some((attempt.0, attempt.1, Instant::now()));
-        info!(target, "starting the requested switchover");
+        let volume_full = self.space.level.is_full();
+        info!(target, volume_full, "starting a switchover");
         Some(Event::Switchover(voter))
     }
 }

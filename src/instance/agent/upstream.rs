@@ -1,7 +1,8 @@
 //! The failover agent's control of `primary_conninfo`: configures this standby to stream WAL from
 //! the upstream instance that the failover protocol has chosen.
 //!
-//! If the upstream's address is not known yet, the configuration is deferred until it is.
+//! If the upstream's address is not known yet, the configuration is deferred until it is. It is also
+//! deferred while the volume has no space for more WAL.
 
 use tracing::warn;
 
@@ -33,7 +34,9 @@ impl Agent {
             wal_end,
             ..UpstreamState::default()
         };
-        self.follow(voter, wal_end);
+        if !self.lacks_space_to_stream() {
+            self.follow(voter, wal_end);
+        }
     }
 
     pub(super) async fn relink_if_upstream_upgraded(&mut self) {
@@ -48,11 +51,12 @@ impl Agent {
         }
     }
 
-    /// Configures the upstream if an earlier attempt failed because its address was unknown or
-    /// PostgreSQL was not running.
+    /// Configures the upstream if an earlier attempt failed because its address was unknown,
+    /// PostgreSQL was not running or the volume was full.
     pub(super) fn retry_pending_follow(&mut self) {
         if !self.operations.is_running()
             && self.following.upstream.is_none()
+            && !self.lacks_space_to_stream()
             && let LocalState::Following { upstream, .. } = self.node.local_state()
             && self.postgres.server.live_postmaster().is_some()
         {

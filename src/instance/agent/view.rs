@@ -15,6 +15,7 @@ use jiff::Timestamp;
 use crate::postgres::conninfo::Upstream;
 use crate::postgres::procfs::ProcessId;
 use crate::postgres::rewind::UpstreamSource;
+use crate::postgres::volume_space::SpaceLevel;
 use domicile_api::PrivacyDataStore;
 use domicile_failover::{Configuration, DesiredMode, EraHistory};
 use domicile_shared::tls::Certificate;
@@ -40,6 +41,8 @@ pub enum AgentInput {
         /// Whether the agent stopped it.
         by_agent: bool,
     },
+    /// The level of free space on the volume has changed.
+    Space(SpaceLevel),
     /// The volume has no data directory, although the store has been initialized.
     Wiped,
     /// The data directory was just initialized and the store's status records it. This instance is

@@ -13,6 +13,7 @@ use super::Manager;
 use super::rebuild::{REWIND_JOB, is_rewound};
 use super::upgrade::{RELINK_JOB, UPGRADE_JOB};
 use crate::agent::AgentInput;
+use crate::postgres::logs::NO_SPACE_ERROR;
 use domicile_shared::progress::ProgressMeter;
 
 /// A background task and, once it has finished, its result. Dropping it aborts the task.
@@ -88,6 +89,11 @@ impl Manager {
     }
 
     fn fail_job(&mut self, reason: String) {
+        if reason.contains(NO_SPACE_ERROR)
+            && let Some(sample) = self.sample_space()
+        {
+            self.space.tracker.record_failed_clone(sample);
+        }
         if self.rebuild.source.is_some() {
             let _ = self.channels.agent.input.send(AgentInput::RebuildFailed);
         }
@@ -114,6 +120,7 @@ impl Manager {
                     self.retry.record_success();
                     if job.name != "clear" {
                         self.context.log_events.clear_wal_removed();
+                        self.space.tracker.record_finished_clone();
                     }
                     if let Some(history) = self.rebuild.finish() {
                         let _ = self.channels.agent.input.send(AgentInput::Rebuilt(history));

@@ -260,7 +260,7 @@ impl Manager {
             return;
         }
         self.context.metrics.record_postgres_crash();
-        let disk_full = self.context.log_events.take_disk_full() || self.disk.space.0 < (16 << 20);
+        let disk_full = self.context.log_events.take_disk_full() || self.space.level.is_full();
         let fatal_message = self.context.log_events.last_fatal();
         // The next start has the higher minimums that PostgreSQL has just replayed.
         let was_below_minimums = fatal_message
@@ -279,15 +279,7 @@ impl Manager {
             }
         }
         let reason = if disk_full {
-            let (free, size) = self.context.volume.space().unwrap_or(self.disk.space);
-            // Use the maximum backoff, because each attempt runs crash recovery and writes to the
-            // volume.
-            self.retry.failed_attempts = self.retry.failed_attempts.max(16);
-            format!(
-                "PostgreSQL stopped because the volume is full ({} of {} MiB free); increase spec.storage.size or free up space",
-                free >> 20,
-                size >> 20
-            )
+            "PostgreSQL stopped because it ran out of disk space".to_owned()
         } else if killed {
             // A killed server logs nothing, so its last message is unrelated.
             "PostgreSQL was killed by SIGKILL, probably because it ran out of memory".to_owned()

@@ -73,6 +73,7 @@ impl Manager {
             self.parameters.start_validation(&requested, job_context);
         }
         self.poll_postgres().await;
+        self.track_space();
         self.allow_switchover_if_slots_ready();
         self.observed_state()
     }

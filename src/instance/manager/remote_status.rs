@@ -104,6 +104,7 @@ fn to_remote_instance(entry: &InstanceStatus) -> InstanceElsewhere {
         ready: entry.ready,
         durable: entry.durable,
         commits_wait: entry.commits_wait,
+        volume_full: entry.volume_full,
         term: entry.term,
         system_identifier: entry.system_identifier.clone(),
         restore_id: entry.restore_id.clone(),

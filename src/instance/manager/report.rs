@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::Manager;
+use super::full_volume::VOLUME_FULL_MESSAGE;
 use super::logical_slots::SlotSync;
 use super::plan::{self, NextStep};
 use super::readiness::{self, MAX_MESSAGE_CHARS, ReadinessInput};
@@ -82,7 +83,9 @@ impl Manager {
             .quorum_effective_since
             .filter(|since| polled_at.is_some_and(|polled_at| polled_at >= *since))
             .map(|_| view.sync_standby_names.as_str());
-        let mut warnings = self.warnings();
+        let volume_full = self.space.level.is_full();
+        let mut warnings = Vec::from_iter(volume_full.then(|| VOLUME_FULL_MESSAGE.to_owned()));
+        warnings.extend(self.warnings());
         warnings.extend(plan::restart_blocker(&self.observed_state()));
         let streaming = self.streaming_durations();
         let configuration = view.configuration.as_ref();
@@ -124,7 +127,8 @@ impl Manager {
             expected_sync_names,
             serving: view.serving,
             receiver_timeout: Duration::from_secs(u64::from(receiver_timeout)),
-            last_error: last_error.as_deref(),
+            // Errors on a full volume are its consequences, and most of them do not name it.
+            last_error: last_error.as_deref().filter(|_| !volume_full),
             warnings: &warnings,
         });
         let quorum_applied = self
@@ -183,6 +187,7 @@ impl Manager {
         let entry = InstanceStatus {
             durable: is_primary.then_some(durable),
             commits_wait: commits_wait.then_some(true),
+            volume_full: volume_full.then_some(true),
             volume_wanted: is_primary.then(|| self.desired_volume_size()).flatten(),
             witness_silent: view.witness_error.is_some().then_some(true),
             ..self.status_entry(&view, &state)

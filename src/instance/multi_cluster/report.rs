@@ -121,6 +121,7 @@ fn shared_fields(
         ready: entry.ready,
         durable: entry.durable,
         commits_wait: entry.commits_wait,
+        volume_full: entry.volume_full,
         system_identifier: entry.system_identifier.clone(),
         restore_id: entry.restore_id.clone(),
         term: entry.term,
@@ -205,6 +206,7 @@ mod tests {
             logical_slots: Some(20),
             failover_slots: Some(20),
             witness_silent: Some(false),
+            volume_full: Some(false),
             shared_secret: long(64),
             message: long(512),
             ..InstanceStatus::default()

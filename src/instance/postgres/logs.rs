@@ -30,11 +30,15 @@ const RECEIVER_LINES_PER_SECOND: u32 = 2;
 const CANCELED_COMMIT_WARNING: &str =
     "canceling wait for synchronous replication due to user request";
 
+/// How PostgreSQL and its tools describe `ENOSPC`.
+pub(crate) const NO_SPACE_ERROR: &str = "No space left on device";
+
 /// Conditions detected in PostgreSQL's log that the manager reacts to.
 #[derive(Debug, Default)]
 pub struct LogEvents {
     wal_removed_at: Mutex<Option<Instant>>,
     disk_full: AtomicBool,
+    failed_write: AtomicBool,
     forwards_statements: AtomicBool,
     client_errors: AtomicU64,
     canceled_commits: AtomicU64,
@@ -69,6 +73,11 @@ impl LogEvents {
     /// Returns whether PostgreSQL has run out of disk space since the last call.
     pub fn take_disk_full(&self) -> bool {
         self.disk_full.swap(false, Ordering::Relaxed)
+    }
+
+    /// Like [`Self::take_disk_full`], but includes the errors of clients' statements.
+    pub fn take_failed_write(&self) -> bool {
+        self.failed_write.swap(false, Ordering::Relaxed)
     }
 
     /// Returns the total number of warnings and errors of client backends.
@@ -106,10 +115,9 @@ impl LogEvents {
         // A client's sort can exhaust its temporary space, and SQL can raise any SQLSTATE. Count
         // only errors that stop the server.
         let affects_server = is_system_process(record.backend) || record.severity == "PANIC";
-        if affects_server
-            && (record.code == "53100" || record.text.contains("No space left on device"))
-        {
-            self.disk_full.store(true, Ordering::Relaxed);
+        if record.code == "53100" || record.text.contains(NO_SPACE_ERROR) {
+            self.failed_write.store(true, Ordering::Relaxed);
+            self.disk_full.fetch_or(affects_server, Ordering::Relaxed);
         }
         if !is_system_process(record.backend) {
             return;

@@ -8,11 +8,12 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, Flock, FlockArg, RenameFlags};
+use nix::fcntl::{AT_FDCWD, FallocateFlags, Flock, FlockArg, RenameFlags};
 use rand::Rng as _;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -24,6 +25,8 @@ pub(crate) const STAGING_DIR: &str = "data.new";
 /// Holds the replaced PGDATA on file systems that cannot exchange two directories atomically.
 pub(crate) const OLD_DATA_DIR: &str = "data.old";
 const STATE_DIR: &str = "state";
+/// See [`super::volume_space`].
+const RESERVE_FILE: &str = "state/reserve";
 
 /// The progress of `pg_rewind`, recorded on the volume until the rewound instance has rejoined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,6 +134,26 @@ impl Volume {
         let (free, size) = self.space().ok()?;
         let stable = temp_bytes().abs_diff(before) <= size / 100;
         stable.then(|| (free.saturating_add(before).min(size), size))
+    }
+
+    /// Returns the space that the reserve file occupies, in bytes.
+    #[must_use]
+    pub fn reserved_bytes(&self) -> u64 {
+        std::fs::metadata(self.root.join(RESERVE_FILE)).map_or(0, |file| file.blocks() * 512)
+    }
+
+    /// Grows the reserve file to `bytes`, or releases its space if that is zero.
+    pub fn set_reserve(&self, bytes: u64) -> io::Result<()> {
+        let file = File::options()
+            .create(true)
+            .write(true)
+            .truncate(bytes == 0)
+            .open(self.root.join(RESERVE_FILE))?;
+        if bytes > 0 {
+            let length = i64::try_from(bytes).map_err(io::Error::other)?;
+            nix::fcntl::fallocate(&file, FallocateFlags::empty(), 0, length)?;
+        }
+        Ok(())
     }
 
     /// Returns the volume's identity, and generates and stores one if there is none.

@@ -37,6 +37,13 @@
   annotations:
     summary: Store {{ $labels.namespace }}/{{ $labels.store }} has fewer ready instances than its spec requests ({{ $value }} ready)
     runbook: docs/operations/monitoring.md#storecopymissing
+- alert: StoreVolumeFull
+  expr: max by (namespace, pod) (domicile_instance_volume_full) > 0
+  labels:
+    severity: critical
+  annotations:
+    summary: The volume of instance {{ $labels.namespace }}/{{ $labels.pod }} is full, so writes to it fail. Increase spec.storage.size
+    runbook: docs/operations/monitoring.md#storevolumefull
 - alert: StoreVolumeFills
   # The one-hour trend must agree with the six-hour trend, so that a bulk load that has finished does not trigger the alert.
   expr: >-
