@@ -304,6 +304,10 @@ pub mod reasons {
     pub const OVERDUE: &str = "Overdue";
     /// Requests will miss their legal deadline even with the maximum number of workers.
     pub const TOO_FEW_WORKERS: &str = "TooFewWorkers";
+    /// Workers that the backlog needs are not ready.
+    pub const WORKERS_MISSING: &str = "WorkersMissing";
+    /// The ledger can be read, but its store does not accept writes.
+    pub const LEDGER_NOT_WRITABLE: &str = "LedgerNotWritable";
     /// The ledger is reachable, but the backlog by deadline could not be read.
     pub const DEMAND_UNKNOWN: &str = "DemandUnknown";
     /// Another controller or a user sets the number of workers.
@@ -385,6 +389,8 @@ pub mod event_reasons {
     pub const RECORD_BROKEN: &str = "RecordBroken";
     /// The number of workers in a region changed.
     pub const SCALED: &str = "Scaled";
+    /// A worker was replaced because its node did not start it.
+    pub const WORKER_REPLACED: &str = "WorkerReplaced";
     /// A failover drill injects its fault into a store.
     pub const DRILL_BREAKS: &str = "DrillBreaks";
     /// A failover drill has finished.

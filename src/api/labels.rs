@@ -19,6 +19,9 @@ pub const ATTESTATIONS_OF: &str = "domicile.dev/attestations-of";
 pub const REGION: &str = "domicile.dev/region";
 /// On a PVC: the zone in which the instance is placed, if a zone was chosen.
 pub const ZONE: &str = "domicile.dev/zone";
+/// On a deleted worker pod that its node did not start. Other workers avoid that node while the pod
+/// exists.
+pub const UNSTARTED_WORKER: &str = "domicile.dev/unstarted-worker";
 /// Hash of the template from which a pod was built. A pod with a different hash is outdated.
 pub const TEMPLATE_HASH: &str = "domicile.dev/template-hash";
 /// Annotation on a pod of a store with a maintenance window: the last `metadata.generation` of the

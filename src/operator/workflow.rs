@@ -33,6 +33,7 @@
 //! - `assess`: derives the workflow's status
 //! - `coverage`: reports whether the erasure rules cover all personal data
 //! - `targets`: reports issues with the systems to erase from
+//! - `worker_startup`: replaces or reports the workers that do not start
 //! - `worker_status` and `metrics`: the status and the Prometheus metrics of the workers
 //! - `controller_state`: the state that is shared with the background tasks
 //!
@@ -79,6 +80,7 @@ mod store_residency;
 pub mod targets;
 pub mod validate;
 pub mod watches;
+mod worker_startup;
 pub mod worker_status;
 
 use jiff::Timestamp;
@@ -242,7 +244,7 @@ async fn check_cached(
     if job.is_initial
         && !is_paused(&*observed.workflow)
         && (matches!(observed.ledger, LedgerState::Unread)
-            || observed.scaling.is_none()
+            || worker_status::awaits_first_decision(&observed)
             || observed.shared_view().is_some_and(|view| view.is_err()))
     {
         return Ok(Some(Requeue::Deferred(FIRST_READ_POLL_INTERVAL)));
@@ -251,7 +253,7 @@ async fn check_cached(
         report::pending_status(&controller_state.backlogs, &observed.workflow, &draft, now);
     Ok(pending
         .is_none()
-        .then(|| next_reconcile(&draft, Requeue::Settled)))
+        .then(|| next_reconcile(&observed, &draft, now, Requeue::Settled)))
 }
 
 fn leftover_keys(observed: &observe::ObservedState) -> Vec<KeySet<'_>> {
@@ -301,7 +303,7 @@ async fn reconcile_live(
         report::report(controller_state, workflow, &draft, now).await?;
     }
     applied?;
-    Ok(next_reconcile(&draft, Requeue::Resync))
+    Ok(next_reconcile(&observed, &draft, now, Requeue::Resync))
 }
 
 /// Reads a workflow from the API server. Returns `None` if it no longer exists or cannot be
@@ -340,15 +342,21 @@ async fn get_workflow(
     Ok(None)
 }
 
-fn next_reconcile(draft: &StatusDraft, otherwise: Requeue) -> Requeue {
+fn next_reconcile(
+    observed: &observe::ObservedState,
+    draft: &StatusDraft,
+    now: Timestamp,
+    otherwise: Requeue,
+) -> Requeue {
     let mut condition_reasons = draft.conditions.iter().map(|v| v.reason);
-    if condition_reasons
-        .any(|r| [reasons::CREDENTIALS_MISSING, reasons::RULES_FILE_MISSING].contains(&r))
-    {
-        Requeue::After(MISSING_SECRET_INTERVAL)
-    } else {
-        otherwise
-    }
+    let lacks_reference = condition_reasons
+        .any(|r| [reasons::CREDENTIALS_MISSING, reasons::RULES_FILE_MISSING].contains(&r));
+    let delays = [
+        lacks_reference.then_some(MISSING_SECRET_INTERVAL),
+        worker_startup::next_timeout(observed, now),
+    ];
+    let delay = delays.into_iter().flatten().min();
+    delay.map_or(otherwise, Requeue::After)
 }
 
 /// Returns the key under which failures are counted. The prefix distinguishes the workflow from a

@@ -43,6 +43,15 @@ pub fn unschedulable_reason(pod: &Pod) -> Option<&str> {
     )
 }
 
+/// Returns why a pod cannot be scheduled, or why one of its containers is not running.
+#[must_use]
+pub fn startup_error(pod: &Pod) -> Option<String> {
+    match unschedulable_reason(pod) {
+        Some(cause) => Some(format!("a pod cannot be scheduled: {cause}")),
+        None => container_error(pod.status.as_ref()?),
+    }
+}
+
 /// Returns whether the kubelet failed to pull one of the pod's images.
 #[must_use]
 pub fn has_image_pull_error(pod: &Pod) -> bool {

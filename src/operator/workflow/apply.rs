@@ -9,7 +9,7 @@
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 use jiff::civil::Date;
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::api::{ApiResource, DynamicObject, ObjectMeta, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
@@ -140,6 +140,7 @@ impl StepApplier<'_> {
                 owned.delete(&resource, name, uid).await
             }
             Step::Fence { name, uid } => owned.fence(name, uid).await,
+            Step::ReplaceWorker { name, uid } => self.replace_worker(name, uid).await,
             Step::CreateBinding(component) => self.create_binding(*component).await,
             Step::DeleteBinding { component, uid } => {
                 let resource = ApiResource::erase::<ClusterRoleBinding>(&());
@@ -172,6 +173,16 @@ impl StepApplier<'_> {
                 Ok(())
             }
         }
+    }
+
+    /// Sets the label first, so that the scheduler knows it when it places the replacement.
+    async fn replace_worker(&self, name: &str, uid: &str) -> anyhow::Result<()> {
+        let pods = self.owned.api(&ApiResource::erase::<Pod>(&()));
+        let patch =
+            json!({ "metadata": { "uid": uid, "labels": { labels::UNSTARTED_WORKER: "true" } } });
+        let labeled = owned_objects::merge_patch("label the worker pod", &pods, name, patch);
+        owned_objects::ignore_stale(labeled.await)?;
+        owned_objects::delete(&pods, name, uid).await
     }
 
     /// Sets or removes this workflow's request for database privileges in `status.rights` of a

@@ -21,7 +21,7 @@ use super::worker_status;
 use super::{desk, portal};
 use crate::common::effective_policy::{Problem, summarize_problems};
 use crate::common::metadata::{DESK, GATEWAY, PORTAL, WORKER};
-use crate::common::pods::{container_error, is_pod_ready, unschedulable_reason};
+use crate::common::pods::{is_pod_ready, startup_error};
 use crate::common::progress::Progress;
 use crate::store::full_volumes::full_volumes_outage;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
@@ -45,6 +45,8 @@ pub struct PlanFindings {
     pub unverified: Vec<String>,
     /// The names of the pods in `tolerated` and `unverified`.
     pub spared_pods: BTreeSet<String>,
+    /// The causes for which workers have been unready for too long.
+    pub worker_delays: BTreeSet<String>,
     /// Whether the workflow is being deleted and is waiting for its open requests to finish.
     pub deleting: bool,
     /// The kind and name of each object being created that request processing depends on.
@@ -242,7 +244,7 @@ pub fn assess(
     problems: &[Problem],
 ) -> StatusDraft {
     let (replica_summary, under_replicated) = summarize_replicas(observed, validated);
-    let replica_errors = replica_failures(observed);
+    let replica_errors = replica_failures(observed, None);
     let target_issues = targets::collect_issues(observed);
     let blocking: Vec<&TargetIssue> = target_issues
         .iter()
@@ -294,6 +296,9 @@ pub fn assess(
         resident_condition(validated, findings),
         validated.config.as_ref(),
     );
+    let mut worker_problems = replica_failures(observed, Some(WORKER));
+    worker_problems.extend(findings.worker_delays.iter().cloned());
+    worker_status::report_missing_workers(&mut draft.conditions, worker_problems);
     draft.conditions.push(respected_condition(findings));
     draft.conditions.push(hardened_condition(observed));
     draft.conditions.extend(findings.keys_condition.clone());
@@ -452,13 +457,13 @@ fn summarize_replicas(observed: &ObservedState, validated: &ValidatedSpec<'_>) -
     (parts.join("; "), under_replicated)
 }
 
-/// Returns the distinct `ReplicaFailure` messages of the Deployments, which explain why pods could
-/// not be created.
-fn replica_failures(observed: &ObservedState) -> BTreeSet<String> {
-    let deployments = observed
-        .children
-        .iter()
-        .filter(|((kind, _), _)| *kind == ChildKind::Deployment);
+/// Returns the distinct `ReplicaFailure` messages of all Deployments, or of those of one
+/// `component`. They explain why pods could not be created.
+fn replica_failures(observed: &ObservedState, component: Option<&str>) -> BTreeSet<String> {
+    let deployments = observed.children.iter().filter(|((kind, _), object)| {
+        let label = object.labels().get(labels::COMPONENT).map(String::as_str);
+        *kind == ChildKind::Deployment && (component.is_none() || label == component)
+    });
     let conditions = deployments.flat_map(|(_, d)| {
         let list = d.data["status"]["conditions"].as_array();
         list.into_iter().flatten()
@@ -475,15 +480,11 @@ fn pod_startup_errors(observed: &ObservedState) -> BTreeSet<String> {
         let component = pod.labels().get(labels::COMPONENT).map(String::as_str);
         matches!(component, Some(GATEWAY | WORKER | DESK | PORTAL)) && !is_pod_ready(Some(*pod))
     };
-    let cause = |pod: &Pod| match unschedulable_reason(pod) {
-        Some(cause) => Some(format!("a pod cannot be scheduled: {cause}")),
-        None => container_error(pod.status.as_ref()?),
-    };
     observed
         .pods
         .iter()
         .filter(is_unready)
-        .filter_map(cause)
+        .filter_map(startup_error)
         .collect()
 }
 

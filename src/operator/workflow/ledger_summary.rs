@@ -50,6 +50,8 @@ pub struct LedgerSummary {
     pub partially_failing: Vec<TargetFailure>,
     /// The targets that have unfinished steps.
     pub pending_targets: BTreeSet<String>,
+    /// The steps that wait for a target or a worker, for each of the ledger's queues that has any.
+    pub pending_steps: Vec<PendingSteps>,
     /// The revision of the merged targets in a ledger that several Kubernetes clusters share.
     pub revision: Option<i64>,
     /// The rules digest of each target in such a ledger, by target name.
@@ -80,6 +82,37 @@ pub struct TargetFailure {
     pub reason: String,
     /// A message that describes the error and the remedy.
     pub detail: String,
+}
+
+/// The unfinished steps of one queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PendingSteps {
+    pub target: String,
+    pub nearest_deadline: Option<Timestamp>,
+    /// The error category, if the target is blocked for all requests.
+    pub target_failure: Option<String>,
+    /// Whether some steps have failed, or the check of the rules predicts that they will.
+    pub is_failing: bool,
+    /// Whether the target was removed from the spec.
+    pub is_retired: bool,
+}
+
+fn list_pending_steps(counts: &LedgerCounts) -> Vec<PendingSteps> {
+    let fails_check = |target: &str| {
+        let mut findings = counts.findings.iter();
+        findings.any(|f| f.target == target && f.finding.severity == Severity::Blocking)
+    };
+    let queues = counts.steps.iter();
+    queues
+        .filter(|s| s.retired || s.ready + s.leased + s.waiting + s.settling > 0)
+        .map(|s| PendingSteps {
+            target: s.target.clone(),
+            nearest_deadline: s.nearest_deadline,
+            target_failure: s.target_failure.as_ref().map(|f| f.reason.clone()),
+            is_failing: s.failing > 0 || fails_check(&s.target),
+            is_retired: s.retired,
+        })
+        .collect()
 }
 
 impl From<&LedgerCounts> for LedgerSummary {
@@ -127,6 +160,7 @@ impl From<&LedgerCounts> for LedgerSummary {
                     .filter(|_| s.target_failure.is_none())
             }),
             pending_targets: pending.map(|s| s.target.clone()).collect(),
+            pending_steps: list_pending_steps(counts),
             checked_rules: counts.checked.clone(),
             servers: counts.servers.clone(),
             overdue_residue: counts.overdue_residue.clone(),

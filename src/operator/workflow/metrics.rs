@@ -56,12 +56,18 @@ const POOL_GAUGES: [(&str, &str, PoolGaugeFn); 4] = [
 ];
 
 /// The name, help text and value function of each gauge per workflow.
-const WORKFLOW_GAUGES: [(&str, &str, WorkflowGaugeFn); 2] = [
+const WORKFLOW_GAUGES: [(&str, &str, WorkflowGaugeFn); 3] = [
     (
         "late_steps",
         "Number of steps projected to miss their legal deadline even with the maximum number of workers. Counts only the target with \
          the most such steps, and excludes steps that are already overdue",
         |state| state.forecast.as_ref().map(|o| o.late.projected),
+    ),
+    (
+        "blocked_slack_seconds",
+        "Time until the earliest legal deadline of the requests that a failing target, missing workers or another lasting cause may \
+         keep from completing. 0 if that deadline has passed, and absent if nothing is blocked",
+        |state| Some(state.blockers.as_ref()?.values().min()?.as_secs()),
     ),
     (
         "backlog_known",
@@ -112,6 +118,9 @@ impl Collector for WorkerMetrics {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use super::super::scaling::blockers::Blocker;
     use super::super::scaling::scale::ScaleOutcome;
     use super::*;
     use crate::common::metrics::Metrics;
@@ -161,6 +170,7 @@ mod tests {
                 late,
                 ..DeadlineForecast::default()
             }),
+            blockers: needed.map(|_| [(Blocker::Omissions, Duration::from_secs(90))].into()),
             backlog_error: needed.is_none().then_some(BacklogError::Stale),
         }
     }
@@ -182,6 +192,7 @@ mod tests {
             format!("domicile_workers_asked_for{{{labels},region=\"us-west\"}} 2\n"),
             format!("domicile_workers_ready{{{labels},region=\"us-west\"}} 1\n"),
             format!("domicile_late_steps{{{labels}}} 30\n"),
+            format!("domicile_blocked_slack_seconds{{{labels}}} 90\n"),
             format!("domicile_backlog_known{{{labels}}} 1\n"),
         ] {
             assert!(output.contains(&line), "{line} in\n{output}");

@@ -72,7 +72,7 @@ pub struct ObservedState {
     pub store_policies: BTreeMap<String, Arc<ResidencyPolicy>>,
     /// All Regions, sorted by name.
     pub regions: Vec<Arc<Region>>,
-    /// All nodes.
+    /// All nodes. They count as usable if workers can be scheduled on them.
     pub nodes: NodeList,
     /// The stores in the namespace, by name.
     pub stores: BTreeMap<String, Arc<PrivacyDataStore>>,
@@ -253,7 +253,7 @@ pub async fn observe(
             .filter_map(|name| Some((name.clone(), ctx.policy(name)?)))
             .collect(),
         regions,
-        nodes: ctx.node_facts(),
+        nodes: ctx.node_facts_for(&workflow.spec.workers.tolerations),
         stores: stores.into_iter().map(|s| (s.name_any(), s)).collect(),
         clusters,
         store_cas,

@@ -37,7 +37,7 @@ use super::overlap;
 use super::shared_keys;
 use super::step::Step;
 use super::validate::{ValidatedSpec, validate};
-use super::worker_status;
+use super::{worker_startup, worker_status};
 use crate::common::metadata::is_paused;
 use crate::common::settings::Settings;
 use access::{ensure_bindings, ensure_store_access};
@@ -147,6 +147,7 @@ fn plan_phases(
     problems.extend(desk::issuer_problem(workflow, settings));
     let mut findings = PlanFindings {
         deleting,
+        worker_delays: worker_startup::describe_delays(observed, now),
         ..PlanFindings::default()
     };
 
@@ -196,6 +197,7 @@ fn plan_phases(
         },
     };
     ensure_children(observed, &validated, settings, options, steps);
+    steps.extend(worker_startup::plan_replacements(observed, now));
     if may_create {
         ensure_bindings(observed, &mut problems, steps);
     }

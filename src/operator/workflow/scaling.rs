@@ -5,6 +5,7 @@
 //! - [`domicile_rules::scaling`]: computes the desired worker counts, without I/O
 //! - [`share`]: divides the backlog among Kubernetes clusters
 //! - [`pools`]: observes the worker Deployments
+//! - [`blockers`]: finds what keeps requests from making progress
 //! - [`rule_checks`]: starts workers to check the rules
 //! - [`scale`]: protects busy workers and writes the replica count
 //! - [`state`]: caches the latest decisions for conditions, status and metrics
@@ -16,6 +17,7 @@
 //! The loop never scales down because the ledger is unreachable, and does not override a replica
 //! count that another field manager has set.
 
+pub mod blockers;
 pub mod ledger_client;
 pub mod pools;
 pub mod reasons;
@@ -33,6 +35,7 @@ use kube::ResourceExt;
 use kube::runtime::reflector::{ObjectRef, Store};
 use tokio::task::AbortHandle;
 
+use self::blockers::{BlockerInput, BlockerTracker, Blockers};
 use self::ledger_client::LedgerClient;
 use self::pools::ObservedPool;
 use self::rule_checks::RuleCheckSchedule;
@@ -43,12 +46,13 @@ use crate::common::references::ReferenceCaches;
 use crate::common::work_queue::{Priority, WorkQueue, object_key};
 use crate::workflow::clusters::connected_view;
 use crate::workflow::controller_state::WorkflowControllerState;
+use crate::workflow::ledger_summary::LedgerState;
 use domicile_api::rights_workflow::Scaling;
-use domicile_api::{RightsWorkflow, labels, names};
+use domicile_api::{RightsWorkflow, conditions, labels, names};
 use domicile_ledger::demand::STATEMENT_TIMED_OUT;
 use domicile_rules::scaling::{
     Autoscaler, BacklogError, BacklogSample, DesiredWorkers, ScalingDecision, ScalingDriver,
-    ScalingReason, ScalingSettings, StartupTimeEstimator,
+    ScalingReason, ScalingSettings, StartupTimeEstimator, TargetQueue,
 };
 use domicile_shared::backoff::Backoff;
 
@@ -117,6 +121,7 @@ pub async fn run(
                     started_at: Instant::now(),
                     ledger: LedgerClient::default(),
                     autoscaler: Autoscaler::default(),
+                    blockers: BlockerTracker::default(),
                     rule_checks: RuleCheckSchedule::default(),
                     startup_time: StartupTimeEstimator::default(),
                     pending_scale_ups: HashMap::new(),
@@ -142,6 +147,7 @@ struct WorkflowScaler {
     started_at: Instant,
     ledger: LedgerClient,
     autoscaler: Autoscaler,
+    blockers: BlockerTracker,
     rule_checks: RuleCheckSchedule,
     startup_time: StartupTimeEstimator,
     /// The start time and the desired worker count of each unfinished scale-up, by region.
@@ -241,6 +247,7 @@ impl WorkflowScaler {
     ) {
         let busy = sample.as_ref().map(|r| r.busy_workers.clone());
         let busy = busy.unwrap_or_default();
+        let queues = sample.as_ref().ok().map(|sample| sample.queues.clone());
         let observed = pools::observe_pools(workflow, &self.deployments_of(workflow), &busy);
         self.record_startup_times(&observed);
         let recommend_only = workflow.spec.workers.scaling == Scaling::Recommend;
@@ -296,9 +303,13 @@ impl WorkflowScaler {
                 outcome,
             });
         }
+        let blockers = queues
+            .filter(|_| backlog_error.is_none())
+            .and_then(|queues| self.track_blockers(workflow, &backlog, &queues, &state));
         let state = WorkflowScalingState {
             pools: state,
             forecast,
+            blockers,
             backlog_error,
         };
         if self
@@ -308,6 +319,32 @@ impl WorkflowScaler {
         {
             self.queue.add(object_key(workflow), Priority::Converging);
         }
+    }
+
+    /// Returns the lasting blockers, or `None` without a current summary of the ledger.
+    fn track_blockers(
+        &mut self,
+        workflow: &RightsWorkflow,
+        ledger: &LedgerState,
+        queues: &[TargetQueue],
+        pools: &[PoolScalingState],
+    ) -> Option<Blockers> {
+        let LedgerState::Known(summary) = ledger else {
+            return None;
+        };
+        let store = self.references.ledger_store(workflow)?;
+        let mut store_conditions = store.status.iter().flat_map(|s| &s.conditions);
+        let input = BlockerInput {
+            summary,
+            queues,
+            pools,
+            is_ledger_writable: !store_conditions
+                .any(|c| c.type_ == conditions::AVAILABLE && c.status == "False"),
+        };
+        let mut reported = workflow.status.iter().flat_map(|s| &s.conditions);
+        let reported = reported.find(|c| c.type_ == conditions::DEADLINES_FEASIBLE);
+        let reason = reported.map(|c| c.reason.as_str());
+        Some(self.blockers.update(input, reason, Instant::now()))
     }
 
     /// Sets a region's worker count if it differs and the operator manages it.

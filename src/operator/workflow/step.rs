@@ -109,6 +109,11 @@ pub enum Step {
         name: String,
         uid: String,
     },
+    /// Labels a worker pod as unstarted and deletes it, with its UID as a precondition.
+    ReplaceWorker {
+        name: String,
+        uid: String,
+    },
     /// Creates the ClusterRoleBinding that lets a component authenticate tokens and authorize
     /// users.
     CreateBinding(Frontend),
@@ -275,6 +280,7 @@ impl fmt::Display for Step {
                 ObjectKind::Child(kind) => write!(f, "delete {kind:?} {name}"),
             },
             Self::Fence { name, .. } => write!(f, "fence pod {name}"),
+            Self::ReplaceWorker { name, .. } => write!(f, "replace worker {name}"),
             Self::CreateBinding(component) => write!(
                 f,
                 "create the {}'s ClusterRoleBinding",

@@ -19,6 +19,7 @@ mod rules_files;
 mod shadow_workflow;
 mod targets;
 mod unchecked_rules;
+mod worker_startup;
 mod worker_status;
 
 use jiff::SignedDuration;

@@ -5,17 +5,31 @@
 //! This module does no I/O. Counters that change with every read go in status fields and not in
 //! messages, so that an unchanged state yields identical messages.
 
+use std::collections::BTreeSet;
+
+use super::ledger_summary::LedgerState;
 use super::observe::ObservedState;
+use super::scaling::blockers::{Blocker, Blockers};
 use super::scaling::reasons::format_time;
 use super::scaling::scale::ScaleOutcome;
 use super::scaling::state::{PoolScalingState, WorkflowScalingState};
+use crate::common::metadata::is_paused;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
 use domicile_api::rights_workflow::{PoolStatus, Scaling};
 use domicile_rules::scaling::{DeadlineForecast, ScalingReason};
 
+const OVERDUE_MESSAGE: &str = "some open requests are past their legal deadline";
+
 fn scaling_state(observed: &ObservedState) -> Option<&WorkflowScalingState> {
     observed.scaling.as_ref().map(|report| &report.state)
+}
+
+/// Returns whether the autoscaler has made no decision yet, or none since the ledger could be read.
+#[must_use]
+pub fn awaits_first_decision(observed: &ObservedState) -> bool {
+    let is_ledger_known = matches!(observed.ledger, LedgerState::Known(_));
+    scaling_state(observed).is_none_or(|state| is_ledger_known && state.blockers.is_none())
 }
 
 /// Returns the number of requests projected to miss their deadline, excluding those already
@@ -122,6 +136,20 @@ pub fn scaled_condition(observed: &ObservedState) -> ConditionDraft {
     ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message)
 }
 
+/// Makes a true `Scaled` condition false if there are `problems` that keep requested workers from
+/// running.
+pub fn report_missing_workers(drafts: &mut [ConditionDraft], problems: BTreeSet<String>) {
+    let kind = conditions::SCALED;
+    if let Some(scaled) = drafts.iter_mut().find(|c| c.kind == kind)
+        && scaled.status == Some(true)
+        && !problems.is_empty()
+    {
+        let problems = Vec::from_iter(problems).join("; ");
+        let message = format!("some requested workers are not running: {problems}");
+        *scaled = ConditionDraft::new(kind, false, reasons::WORKERS_MISSING, message);
+    }
+}
+
 fn external_scaling_message(pool: &PoolScalingState) -> Option<String> {
     let ScaleOutcome::ManagedBy(manager) = &pool.outcome else {
         return None;
@@ -151,9 +179,13 @@ pub fn is_takeover_complete(observed: &ObservedState, regions: &str) -> bool {
 /// any open request is already past its deadline.
 #[must_use]
 pub fn deadlines_feasible_condition(observed: &ObservedState, overdue: bool) -> ConditionDraft {
-    const OVERDUE_MESSAGE: &str = "some open requests are past their legal deadline";
     let kind = conditions::DEADLINES_FEASIBLE;
     let forecast = scaling_state(observed).and_then(|s| s.forecast.as_ref());
+    let blockers = scaling_state(observed).and_then(|s| s.blockers.as_ref());
+    let blocked = blockers.and_then(|blockers| blocked_condition(blockers, overdue));
+    if let Some(blocked) = blocked.clone().filter(|c| c.status == Some(false)) {
+        return blocked;
+    }
     match forecast.filter(|o| o.late.projected > 0) {
         Some(forecast) => {
             let (reason, message) = explain_late_requests(forecast);
@@ -169,9 +201,17 @@ pub fn deadlines_feasible_condition(observed: &ObservedState, overdue: bool) -> 
                 format!("{OVERDUE_MESSAGE}; see status.backlog.projectedLate for the count");
             ConditionDraft::new(kind, false, reasons::OVERDUE, message)
         }
-        None if forecast.is_none() => {
-            let message = "no open request is past its legal deadline, but the operator cannot currently predict whether open requests will \
-             complete in time; see the BacklogKnown condition";
+        None if let Some(blocked) = blocked => blocked,
+        None if forecast.is_none() || blockers.is_none() => {
+            let cause = if is_paused(&*observed.workflow) {
+                conditions::READY
+            } else {
+                conditions::BACKLOG_KNOWN
+            };
+            let message = format!(
+                "no open request is past its legal deadline, but the operator cannot currently predict whether open requests will \
+                 complete in time; see the {cause} condition"
+            );
             ConditionDraft::unknown(kind, reasons::NOT_PROJECTED, message)
         }
         None => {
@@ -179,6 +219,24 @@ pub fn deadlines_feasible_condition(observed: &ObservedState, overdue: bool) -> 
             ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message)
         }
     }
+}
+
+/// Returns the `DeadlinesFeasible` condition that the most serious of the `blockers` imply.
+fn blocked_condition(blockers: &Blockers, overdue: bool) -> Option<ConditionDraft> {
+    let (kind, first) = (conditions::DEADLINES_FEASIBLE, blockers.keys().next()?);
+    let as_serious = blockers
+        .keys()
+        .filter(|blocker| blocker.is_certain() == first.is_certain());
+    let causes = Vec::from_iter(as_serious.map(Blocker::describe)).join("; ");
+    if !first.is_certain() {
+        let message = format!("open requests may miss their legal deadline, because {causes}");
+        return Some(ConditionDraft::unknown(kind, first.reason(), message));
+    }
+    let mut message = format!("open requests cannot complete, because {causes}");
+    if overdue {
+        message = format!("{OVERDUE_MESSAGE}, and {message}");
+    }
+    Some(ConditionDraft::new(kind, false, first.reason(), message))
 }
 
 /// Returns the reason and message that explain why requests will be late, and the remedy.

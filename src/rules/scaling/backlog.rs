@@ -54,6 +54,14 @@ pub struct TargetQueue {
     pub target_failing: bool,
 }
 
+impl TargetQueue {
+    /// Returns the target's name without the suffix that a queue has unless it holds erasures.
+    #[must_use]
+    pub fn target_name(&self) -> &str {
+        self.target.split('/').next().unwrap_or_default()
+    }
+}
+
 /// A number of steps with the same deadline.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct DueSteps {

@@ -9,6 +9,14 @@
   annotations:
     summary: Privacy requests of workflow {{ $labels.namespace }}/{{ $labels.workflow }} will miss their legal deadline even with the maximum number of workers
     runbook: docs/operations/monitoring.md#rightsdeadlinesatrisk
+- alert: RightsRequestsBlocked
+  expr: min by (namespace, workflow) (min_over_time(domicile_blocked_slack_seconds[2m])) < 2 * 86400
+  for: 5m
+  labels:
+    severity: critical
+  annotations:
+    summary: Privacy requests of workflow {{ $labels.namespace }}/{{ $labels.workflow }} are blocked, and are due within two days
+    runbook: docs/operations/monitoring.md#rightsrequestsblocked
 - alert: RightsBacklogUnknown
   expr: min by (namespace, workflow) (domicile_backlog_known) < 1
   for: 5m

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use super::{BuildInput, frontend_command, is_autoscaled, parent_dir, selector};
 use crate::common::metadata::{GATEWAY, WORKER, workflow_labels, workflow_metadata};
 use crate::common::proxy_secret;
+use crate::common::settings::Settings;
 use crate::common::{manifests, service_accounts};
 use crate::store::node_affinity::NodeRequirements;
 use domicile_api::names::rights::{self as names, paths};
@@ -37,6 +38,9 @@ pub(super) const GATEWAY_GRACE_SECONDS: u32 = 45;
 /// The time that a terminating worker has to finish its current batch. Otherwise its lease on that
 /// work expires in the ledger (the database of requests).
 const WORKER_GRACE_SECONDS: u32 = 60;
+/// How long a worker stays on a node that Kubernetes reports as failed. Until it is evicted, it
+/// counts as a replica and is not replaced. The default of five minutes suits pods with state.
+const FAILED_NODE_TOLERATION_SECONDS: u32 = 15;
 
 /// Builds the gateway Deployment. `config` is the content of the workflow's ConfigMap, whose hash
 /// rolls the pods when it changes.
@@ -149,6 +153,7 @@ pub fn worker_deployment(input: &BuildInput<'_>, pool: &WorkerPool, config: &str
         &workers.tolerations,
         workers.priority_class_name.as_deref(),
     );
+    avoid_failed_nodes(&mut pod, input.settings);
     let constraint = |key: &str| {
         let mut constraint = spread_constraint(&name, WORKER, key);
         constraint["labelSelector"]["matchLabels"] = selector(&name, WORKER, Some(&pool.region));
@@ -187,6 +192,28 @@ pub fn worker_deployment(input: &BuildInput<'_>, pool: &WorkerPool, config: &str
         template["annotations"][CONFIG_HASH_ANNOTATION] = json!(hash);
     }
     deployment
+}
+
+/// Makes a worker leave a failed node soon, and avoid the nodes that `worker_startup` has found to be
+/// unresponsive.
+fn avoid_failed_nodes(pod: &mut Value, settings: &Settings) {
+    // The first matching toleration applies, so those of the spec take precedence.
+    let mut tolerations = pod["tolerations"].as_array().cloned().unwrap_or_default();
+    tolerations.extend(["not-ready", "unreachable"].map(|taint| {
+        json!({
+            "key": format!("node.kubernetes.io/{taint}"), "operator": "Exists", "effect": "NoExecute",
+            "tolerationSeconds": FAILED_NODE_TOLERATION_SECONDS,
+        })
+    }));
+    pod["tolerations"] = json!(tolerations);
+    // GKE Autopilot, which needs this setting, rejects an anti-affinity in pods that request less
+    // than half a CPU.
+    if !settings.without_node_labels {
+        pod["affinity"]["podAntiAffinity"] = json!({ "requiredDuringSchedulingIgnoredDuringExecution": [{
+            "topologyKey": labels::NODE_HOSTNAME,
+            "labelSelector": { "matchLabels": { labels::UNSTARTED_WORKER: "true" } },
+        }] });
+    }
 }
 
 fn uses_workload_identity(target: &Target) -> bool {

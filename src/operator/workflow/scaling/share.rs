@@ -21,9 +21,7 @@ pub fn keep_local_share(
         return Ok(());
     };
     sample.queues.retain_mut(|queue| {
-        // The name of an export queue has a suffix.
-        let name = queue.target.split('/').next().unwrap_or_default();
-        let Some(target) = merged.targets.get(name) else {
+        let Some(target) = merged.targets.get(queue.target_name()) else {
             return true;
         };
         let capacity = |cluster: &str, declaration: &WorkflowDeclaration| -> u64 {

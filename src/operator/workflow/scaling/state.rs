@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use kube::ResourceExt;
 
+use super::blockers::Blockers;
 use super::reasons;
 use super::scale::ScaleOutcome;
 use crate::common::lock;
@@ -42,6 +43,8 @@ pub struct WorkflowScalingState {
     pub pools: Vec<PoolScalingState>,
     /// The forecast of missed deadlines. `None` if unknown.
     pub forecast: Option<DeadlineForecast>,
+    /// What keeps requests from completing regardless of the forecast. `None` if unknown.
+    pub blockers: Option<Blockers>,
     /// Why the backlog is unknown, if it is.
     pub backlog_error: Option<BacklogError>,
 }
@@ -145,6 +148,7 @@ impl CacheEntry {
             // Keep the previous values during a brief outage.
             state.backlog_error = self.state.backlog_error;
             state.forecast.clone_from(&self.state.forecast);
+            state.blockers.clone_from(&self.state.blockers);
         }
         match &state.forecast {
             Some(forecast) if forecast.late.projected > 0 => {
@@ -200,5 +204,7 @@ fn significant_fields(state: &WorkflowScalingState) -> impl PartialEq + use<> {
         })
         .collect();
     let late = state.forecast.as_ref().map(|o| o.late.projected > 0);
-    (pools, late, state.backlog_error)
+    let blockers = state.blockers.as_ref();
+    let blockers = blockers.map(|blockers| Vec::from_iter(blockers.keys().cloned()));
+    (pools, late, blockers, state.backlog_error)
 }

@@ -56,7 +56,11 @@ fn applies_tolerations_and_priority_class() {
             } else {
                 ("batch", json!("low"))
             };
-            assert_eq!(pod["tolerations"], tolerations(key), "{name}");
+            let (specified, added) = pod["tolerations"].as_array().unwrap().split_at(1);
+            assert_eq!(json!(specified), tolerations(key), "{name}");
+            let seconds = Vec::from_iter(added.iter().map(|t| &t["tolerationSeconds"]));
+            let expected = if gateway { json!([]) } else { json!([15, 15]) };
+            assert_eq!(json!(seconds), expected, "{name}");
             assert_eq!(pod["priorityClassName"], class, "{name}");
         }
     }

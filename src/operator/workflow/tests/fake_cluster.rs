@@ -372,6 +372,10 @@ impl FakeCluster {
                 assert!(!uid.is_empty(), "fencing needs a UID precondition");
                 self.observed.pods.retain(|p| p.name_any() != name);
             }
+            Step::ReplaceWorker { name, uid } => {
+                assert!(!uid.is_empty(), "a replacement needs a UID precondition");
+                self.observed.pods.retain(|p| p.name_any() != name);
+            }
             Step::Delete { object, name, uid } => {
                 assert!(!uid.is_empty(), "a delete needs a UID precondition");
                 match object {

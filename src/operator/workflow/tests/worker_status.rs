@@ -1,8 +1,10 @@
 //! Tests of the ownership of worker replica counts, and of how scaling appears in the status.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use super::*;
+use crate::workflow::scaling::blockers::{Blocker, Blockers};
 use crate::workflow::scaling::scale::ScaleOutcome;
 use crate::workflow::scaling::state::{PoolScalingState, ScalingReport, WorkflowScalingState};
 use domicile_rules::scaling::{
@@ -28,13 +30,17 @@ fn scaling_report(workers: u32, outcome: ScaleOutcome) -> ScalingReport {
         state: WorkflowScalingState {
             pools: vec![pool],
             forecast: Some(DeadlineForecast::default()),
+            blockers: Some(Blockers::new()),
             backlog_error: None,
         },
         reasons: HashMap::from([("us-west".to_owned(), "since".to_owned())]),
     }
 }
 
-fn set_scaling_report(cluster: &mut FakeCluster, change: impl FnOnce(&mut ScalingReport)) {
+pub(super) fn set_scaling_report(
+    cluster: &mut FakeCluster,
+    change: impl FnOnce(&mut ScalingReport),
+) {
     let mut report = scaling_report(5, ScaleOutcome::Applied);
     change(&mut report);
     cluster.observed.scaling = Some(report);
@@ -144,6 +150,41 @@ fn reports_projected_late_requests_with_remedy() {
     });
     let (_, reason, _) = cluster.condition(conditions::DEADLINES_FEASIBLE);
     assert_eq!(reason, reasons::TARGET_FAILS);
+}
+
+#[test]
+fn deadlines_are_not_feasible_while_requests_are_blocked() {
+    let mut cluster = cluster_with_requests(1000);
+    let report = |cluster: &mut FakeCluster, blockers: &[Blocker]| {
+        let blockers = blockers.iter().map(|b| (b.clone(), Duration::ZERO));
+        set_scaling_report(cluster, |t| t.state.blockers = Some(blockers.collect()));
+        cluster.condition(conditions::DEADLINES_FEASIBLE)
+    };
+    let blockers = [
+        Blocker::RequestsFail("accounts".into()),
+        Blocker::TargetFails("sessions".into()),
+    ];
+    let (status, reason, message) = report(&mut cluster, &blockers);
+    assert_eq!((&*status, &*reason), ("False", reasons::TARGET_FAILS));
+    assert_eq!(
+        message,
+        "open requests cannot complete, because target sessions is failing for all requests: fix the cause in the TargetsReady condition"
+    );
+    let (status, reason, message) = report(&mut cluster, &blockers[..1]);
+    assert_eq!((&*status, &*reason), ("Unknown", reasons::REQUESTS_FAIL));
+    assert!(message.contains("target accounts"), "{message}");
+    assert_eq!(report(&mut cluster, &[]).0, "True");
+    set_scaling_report(&mut cluster, |t| t.state.blockers = None);
+    assert_eq!(
+        cluster.condition(conditions::DEADLINES_FEASIBLE).0,
+        "Unknown"
+    );
+    // An overdue request is certain, and does not hide a blocker that is certain too.
+    cluster.ledger.overdue = 1;
+    assert_eq!(report(&mut cluster, &blockers[..1]).1, reasons::OVERDUE);
+    let (_, reason, message) = report(&mut cluster, &blockers);
+    assert_eq!(reason, reasons::TARGET_FAILS);
+    assert!(message.contains("are past"), "{message}");
 }
 
 #[test]
