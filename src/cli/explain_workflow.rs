@@ -153,11 +153,12 @@ pub fn to_json(snapshot: &WorkflowSnapshot) -> Value {
     })
 }
 
-/// Returns whether the deadline projection is up to date. It is not if the `DeadlinesFeasible`
-/// condition is missing or `Unknown`, for example because the ledger is unreachable.
+/// Returns whether `projectedLate` counts all late requests. It does not while the ledger is
+/// unreachable or requests are blocked, because nobody knows how long that will last.
 fn is_projection_current(status: &RightsWorkflowStatus) -> bool {
-    find_condition(status, conditions::DEADLINES_FEASIBLE)
-        .is_some_and(|(_, state, _)| state != "Unknown")
+    find_condition(status, conditions::DEADLINES_FEASIBLE).is_some_and(|(reason, state, _)| {
+        state == "True" || [reasons::TOO_FEW_WORKERS, reasons::OVERDUE].contains(&reason)
+    })
 }
 
 fn describe_backlog(status: &RightsWorkflowStatus, now: Timestamp) -> String {
@@ -226,19 +227,21 @@ fn pool_rows(
     rows
 }
 
-/// Returns the conditions on deadlines, scaling and the ledger, and `Ready` if it is not true.
+/// Returns the conditions on deadlines, scaling and the ledger, and those that can explain them if
+/// they are not true.
 fn reported_conditions(status: &RightsWorkflowStatus) -> Vec<&Condition> {
-    let kinds = [
+    let find = |kind: &str| status.conditions.iter().find(|c| c.type_ == kind);
+    let always = [
         conditions::DEADLINES_FEASIBLE,
         conditions::SCALED,
         conditions::BACKLOG_KNOWN,
-        conditions::READY,
     ];
-    let present = kinds
+    let causes = [conditions::TARGETS_READY, conditions::READY];
+    let causes = causes.into_iter().filter_map(find);
+    always
         .into_iter()
-        .filter_map(|kind| status.conditions.iter().find(|c| c.type_ == kind));
-    present
-        .filter(|c| c.type_ != conditions::READY || c.status != "True")
+        .filter_map(find)
+        .chain(causes.filter(|c| c.status != "True"))
         .collect()
 }
 
@@ -287,6 +290,28 @@ fn recommended_actions(
         ));
     }
     let feasible = conditions::DEADLINES_FEASIBLE;
+    if let Some((reason, _, message)) = find_condition(status, feasible) {
+        let command = match reason {
+            reasons::TARGET_FAILS
+            | reasons::REQUESTS_FAIL
+            | reasons::TARGET_RETIRED
+            | reasons::RULES_LEAVE_OUT => {
+                Some(format!("kubectl domicile requests {name} -n {namespace}"))
+            }
+            reasons::WORKERS_MISSING => Some(format!(
+                "{kubectl} describe deployments,pods -l {}={name},{}=worker",
+                labels::WORKFLOW,
+                labels::COMPONENT
+            )),
+            reasons::LEDGER_NOT_WRITABLE => Some(format!(
+                "kubectl domicile status {} -n {namespace}",
+                workflow.spec.ledger_ref.name
+            )),
+            _ => None,
+        };
+        // The message names the cause and the remedy.
+        actions.extend(command.map(|command| format!("{message}. For details, run: {command}")));
+    }
     if has_reason(feasible, reasons::TOO_FEW_WORKERS) {
         actions.push(format!(
             "raise max in spec.workers.pools (the workflow's DeadlinesFeasible condition shows how soon the extra workers are needed): \

@@ -127,6 +127,32 @@ fn recommends_take_replicas_when_scaled_externally() {
 }
 
 #[test]
+fn recommends_fixing_what_blocks_requests() {
+    let mut workflow = busy_workflow();
+    workflow["status"]["backlog"]["projectedLate"] = json!(0);
+    for (reason, command) in [
+        ("TargetFails", "kubectl domicile requests consumers"),
+        ("LedgerNotWritable", "kubectl domicile status books"),
+        ("WorkersMissing", "kubectl -n records describe deployments"),
+    ] {
+        workflow["status"]["conditions"] = json!([
+            condition("DeadlinesFeasible", "False", reason, "fix sessions"),
+            condition("TargetsReady", "False", "TargetFails", "timed out"),
+        ]);
+        let snapshot = snapshot(workflow.clone(), None);
+        let text = render(&snapshot, now());
+        for part in [
+            "; the number of late requests is unknown\n",
+            "TargetsReady       False    timed out\n",
+            &format!("RECOMMENDED ACTIONS\n  fix sessions. For details, run: {command}"),
+        ] {
+            assert!(text.contains(part), "{part} in\n{text}");
+        }
+        assert_eq!(to_json(&snapshot)["backlog"]["projectedLate"], Value::Null);
+    }
+}
+
+#[test]
 fn reports_unknown_values() {
     let mut ledger_unreachable = busy_workflow();
     ledger_unreachable["status"]["conditions"] = json!([
