@@ -15,4 +15,5 @@ mod nodes;
 mod operator;
 mod overload;
 mod traffic;
+mod workers;
 mod workload_identity;

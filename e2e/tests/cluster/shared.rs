@@ -17,4 +17,4 @@ mod major_upgrade;
 mod parameters;
 mod pooler;
 pub mod rights;
-mod scaling;
+pub(crate) mod scaling;

@@ -74,7 +74,7 @@ async fn patch_node_labels(harness: &Harness, node: &str, labels: &Value) -> Res
 const EAST_NODES: [&str; 2] = ["e1", "e2"];
 
 /// Cordons or uncordons nodes, and waits until their taints reflect the change.
-async fn set_cordoned(harness: &Harness, names: &[&str], cordoned: bool) -> Result<()> {
+pub(super) async fn set_cordoned(harness: &Harness, names: &[&str], cordoned: bool) -> Result<()> {
     let nodes: Api<Node> = Api::all(harness.client());
     for node in names.iter().copied() {
         let patch = Patch::Merge(json!({ "spec": { "unschedulable": cordoned } }));

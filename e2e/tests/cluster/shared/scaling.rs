@@ -1,10 +1,12 @@
-//! Tests worker autoscaling: a burst of requests scales out, an empty backlog scales in, and an
-//! unreadable backlog changes nothing.
+//! Tests worker autoscaling: a burst of requests scales out, an empty backlog scales in, an
+//! unreadable backlog changes nothing, and a failing target makes the deadlines infeasible.
 
 use anyhow::{Context, Result, ensure};
 use domicile_benchmarks::rights::gateway_client::{GatewayClient, GatewayEndpoint};
 use domicile_benchmarks::rights::workflow::{wait_for_workflow_condition, workflows};
-use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
+use domicile_test_support::harness::{
+    DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, condition, wait_for,
+};
 use domicile_testbed::run::wait_until;
 use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::{Value, json};
@@ -44,7 +46,32 @@ fn workflow_manifest(scope: &TestNamespace) -> Value {
     })
 }
 
-async fn submit_burst(scope: &TestNamespace, client: &mut GatewayClient, run: &str) -> Result<()> {
+/// Creates the workflow and its store, and waits until a worker has checked the rules.
+pub(crate) async fn deploy_workflow(
+    scope: &TestNamespace,
+    placement: &[(&str, i32)],
+) -> Result<()> {
+    scope
+        .apply(&scope.store_manifest("consumers", placement, relax_failure_detection))
+        .await?;
+    scope.wait_for_ready("consumers").await?;
+    scope
+        .start_client(APP_POD, "us-west-2", "consumers")
+        .await?;
+    scope.client_sql(APP_POD, CREATE_TABLE_SQL).await?;
+    scope.apply(&workflow_manifest(scope)).await?;
+    wait_for_workflow_condition(scope, WORKFLOW, "Ready", "True").await?;
+    wait_for_workflow_condition(scope, WORKFLOW, "DeadlinesFeasible", "True").await?;
+    // The empty pool starts a worker for the check.
+    wait_for_workflow_condition(scope, WORKFLOW, "TargetsReady", "True").await?;
+    Ok(())
+}
+
+pub(crate) async fn submit_burst(
+    scope: &TestNamespace,
+    client: &mut GatewayClient,
+    run: &str,
+) -> Result<()> {
     let sql = format!(
         "INSERT INTO burst.member SELECT '{run}-' || n FROM generate_series(1, {BURST_SIZE}) n"
     );
@@ -85,19 +112,7 @@ async fn wait_for_replicas(
 async fn scales_workers_out_for_burst_and_back_to_zero() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.fresh_namespace("e2e-scaling").await?;
-    scope
-        .apply(&scope.store_manifest("consumers", &DEFAULT_PLACEMENT, relax_failure_detection))
-        .await?;
-    scope.wait_for_ready("consumers").await?;
-    scope
-        .start_client(APP_POD, "us-west-2", "consumers")
-        .await?;
-    scope.client_sql(APP_POD, CREATE_TABLE_SQL).await?;
-    scope.apply(&workflow_manifest(&scope)).await?;
-    wait_for_workflow_condition(&scope, WORKFLOW, "Ready", "True").await?;
-    wait_for_workflow_condition(&scope, WORKFLOW, "DeadlinesFeasible", "True").await?;
-    // The empty pool starts a worker for the check.
-    wait_for_workflow_condition(&scope, WORKFLOW, "TargetsReady", "True").await?;
+    deploy_workflow(&scope, &DEFAULT_PLACEMENT).await?;
     assert_eq!(
         wait_for_replicas(&scope, "none after the check", |n| n == 0).await?,
         0
@@ -147,5 +162,34 @@ async fn scales_workers_out_for_burst_and_back_to_zero() -> Result<()> {
     scope.sql(&primary, &database, unhide).await?;
     wait_for_workflow_condition(&scope, WORKFLOW, "BacklogKnown", "True").await?;
     wait_for_replicas(&scope, "none in the end", |n| n == 0).await?;
+    scope.remove_in_background().await
+}
+
+#[tokio::test]
+#[ignore = "make soak: a target must fail for half a minute"]
+async fn deadlines_are_not_feasible_while_a_target_fails() -> Result<()> {
+    let harness = Harness::attach().await?;
+    let scope = harness.fresh_namespace("e2e-blocked").await?;
+    deploy_workflow(&scope, &[("us-west", 1)]).await?;
+    let gateway = GatewayEndpoint::for_workflow(&scope, WORKFLOW).await?;
+    submit_burst(&scope, &mut gateway.client(), "blocked").await?;
+    let hide = "ALTER SCHEMA burst RENAME TO hidden";
+    scope.client_sql(APP_POD, hide).await?;
+
+    let workflow =
+        wait_for_workflow_condition(&scope, WORKFLOW, "DeadlinesFeasible", "False").await?;
+    let (_, reason, _) = condition(&workflow, "DeadlinesFeasible").context("no condition")?;
+    assert_eq!(reason, "TargetFails");
+    let explain = ["explain", "workflow", WORKFLOW, "-n", &scope.namespace];
+    let text = harness.testbed.domicile(&explain).await?;
+    let (_, actions) = text.split_once("RECOMMENDED").context("no actions")?;
+    ensure!(
+        actions.contains("target members is failing") && !text.contains("none projected"),
+        "{text}"
+    );
+
+    let unhide = "ALTER SCHEMA hidden RENAME TO burst; DROP TRIGGER slow ON burst.member";
+    scope.client_sql(APP_POD, unhide).await?;
+    wait_for_workflow_condition(&scope, WORKFLOW, "DeadlinesFeasible", "True").await?;
     scope.remove_in_background().await
 }
