@@ -139,7 +139,7 @@ impl<I: VoterId> Node<I> {
             if matches!(self.role, Role::PreVoting { .. }) {
                 self.role = Role::Voter;
             }
-            return;
+            return self.ask_for_configuration(now);
         }
         self.run_if_pre_vote_won(now);
         match &self.role {
@@ -174,6 +174,22 @@ impl<I: VoterId> Node<I> {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Asks the voters for their configuration, which the response to a pre-vote contains. An instance
+    /// that cannot run would otherwise never learn that its lost data is no longer needed.
+    fn ask_for_configuration(&mut self, now: Millis) {
+        if now < self.next_inquiry_at || self.local != (LocalState::Down { end: None }) {
+            return;
+        }
+        self.next_inquiry_at = now + self.timing.round_timeout;
+        let voters = self
+            .latest_configuration()
+            .map(|config| config.voters.clone());
+        for voter in voters.unwrap_or_default() {
+            // No voter grants term 0, or takes it for a candidacy.
+            self.send(&voter, Message::PreVote { term: 0 });
         }
     }
 

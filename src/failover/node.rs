@@ -121,6 +121,8 @@ pub struct Node<I: VoterId> {
     /// When the primary was first considered down, and how long after that this instance runs for
     /// election.
     pub(super) suspicion: Option<(Millis, Millis)>,
+    /// When this instance, while it cannot run for election, next asks for the voters' configuration.
+    pub(super) next_inquiry_at: Millis,
     /// The number of this instance's failed elections since a primary last served, capped at the
     /// backoff limit.
     pub(super) failed_elections: u32,
@@ -219,6 +221,7 @@ impl<I: VoterId> Node<I> {
             restart_deferred_until: None,
             holdoff: None,
             suspicion: None,
+            next_inquiry_at: 0,
             failed_elections: 0,
             detach_reason: None,
             deferred_request: None,

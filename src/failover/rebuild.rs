@@ -35,6 +35,16 @@ impl<I: VoterId> Node<I> {
         }
     }
 
+    /// Returns whether an election may need this instance's WAL position. Without a configuration,
+    /// it may be about to hold the store's first data.
+    #[must_use]
+    pub fn is_wal_needed(&self) -> bool {
+        self.latest_configuration().is_none_or(|config| {
+            let is_counted = config.primary == self.me || config.sync.members.contains(&self.me);
+            is_counted && !self.persistent.rebuilding
+        })
+    }
+
     /// Returns whether only a rebuild can make this instance's WAL valid. A mark of unknown cause
     /// counts, because the WAL may then differ from its recorded eras.
     pub(super) fn needs_rebuild(&self) -> bool {

@@ -273,6 +273,26 @@ mod tests {
         assert_eq!(third.may_be_primary, set(&[1, 3]));
     }
 
+    /// With five instances reduced to three, the change would otherwise wait for member 3 forever.
+    #[test]
+    fn lowers_acks_without_a_member_that_is_down() {
+        let new = Configuration {
+            term: 1,
+            version: 2,
+            primary: 1,
+            voters: set(&[1, 2, 3]),
+            witness: None,
+            sync: SyncQuorum {
+                members: set(&[2, 3]),
+                acks: 2,
+            },
+            durability: Durability::Required,
+            may_be_primary: set(&[1]),
+        };
+        let quorum = next_quorum(&new, &set(&[2]), &set(&[2]), false);
+        assert_eq!((quorum.members, quorum.acks), (set(&[2]), 1));
+    }
+
     #[test]
     fn witness_joins_two_instances_but_not_one() {
         let two = desired_with(&[1, 2, WITNESS], Some(WITNESS));

@@ -562,7 +562,7 @@ async fn standby_follows_moved_primary_and_reclones_if_wal_is_gone() {
 }
 
 /// Removes the WAL segments that precede `segment`.
-fn remove_segments_before(wal_dir: &Path, segment: &str) {
+pub fn remove_segments_before(wal_dir: &Path, segment: &str) {
     for entry in std::fs::read_dir(wal_dir).unwrap().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         if name.len() == 24 && name.as_str() < segment {

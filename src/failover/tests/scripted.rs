@@ -2,6 +2,7 @@
 
 mod candidates;
 mod fixtures;
+mod recovery;
 mod sole_voter;
 mod switchover;
 mod voters;

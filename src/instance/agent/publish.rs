@@ -32,6 +32,7 @@ impl AgentView {
             rebuilding: node.persistent_state().rebuilding,
             lacks_wal: node.persistent_state().rebuilding
                 && node.persistent_state().complete_wal.is_none(),
+            is_wal_needed: node.is_wal_needed(),
             has_held_data: node.persistent_state().rebuilding
                 || !node.persistent_state().history.is_empty(),
             addresses: BTreeMap::new(),

@@ -86,7 +86,7 @@ fn role_and_readiness(input: &ReadinessInput<'_>) -> (InstanceRole, Result<(), N
             return starting("bootstrapping the store with this instance as its first voter");
         }
         NextStep::InitDb => return starting("initializing the data directory with initdb"),
-        NextStep::Clone { .. } => return starting("cloning the data directory from the primary"),
+        NextStep::Clone { .. } => return starting("cloning the data directory"),
         NextStep::Upgrade | NextStep::Relink => return starting("upgrading the data directory"),
         NextStep::Start(_) => return starting("starting PostgreSQL"),
         NextStep::Serve(mode) => *mode,

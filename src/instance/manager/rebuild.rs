@@ -197,9 +197,6 @@ impl Manager {
         // volume that is mounted late or is restored keeps counting. An empty volume votes without
         // data in any case.
         let view = self.channels.agent.view.borrow();
-        let is_dispensable = view.configuration.as_ref().is_some_and(|c| {
-            view.rebuilding || (c.primary != view.me && !c.sync.members.contains(&view.me))
-        });
         let empty = match &self.disk.content {
             VolumeContent::Empty => true,
             // Only leftovers of this instance's own data count, not unrelated files.
@@ -210,7 +207,7 @@ impl Manager {
             && self.postgres.is_none()
             && self.job.is_none()
             && self.store_cache.store.is_some()
-            && (view.clone_source.is_some() || is_dispensable);
+            && (view.clone_source.is_some() || !view.is_wal_needed);
         if wiped && !self.rebuild.reported_lost {
             let _ = self.channels.agent.input.send(AgentInput::Wiped);
         }

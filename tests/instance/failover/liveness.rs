@@ -3,6 +3,7 @@
 //! Only `s-1` and `s-2` may be primary. `s-3` is in a standby-only region.
 
 use super::*;
+use crate::replication::remove_segments_before;
 
 const FIRST: usize = 0;
 const SUCCESSOR: usize = 1;
@@ -65,9 +66,66 @@ async fn assert_takes_over(nodes: &[Option<Node>], index: usize) {
 async fn diverged_instance_takes_over_after_two_failovers() {
     with_timeout(async {
         let (fixture, mut nodes) = fail_over_with_diverged_wal().await;
+        let pgdata = fixture.pgdata_identity(instance_number(FIRST));
         nodes[SUCCESSOR].take().unwrap().kill().await;
         nodes[FIRST] = Some(fixture.start(instance_number(FIRST)));
         assert_takes_over(&nodes, FIRST).await;
+        // PostgreSQL 15 can rewind only from a standby that has replayed a checkpoint since the failover.
+        let version = node_at(&nodes, FIRST)
+            .sql("SHOW server_version_num")
+            .await
+            .unwrap();
+        let is_rewound = fixture.pgdata_identity(instance_number(FIRST)) == pgdata;
+        assert!(
+            is_rewound || version.starts_with("15"),
+            "the instance was re-cloned"
+        );
+        kill_all(nodes.into_iter().flatten()).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: two failovers and a clone"]
+async fn instance_without_data_is_cloned_from_a_standby_and_takes_over() {
+    with_timeout(async {
+        let (fixture, mut nodes) = fail_over_with_diverged_wal().await;
+        nodes[SUCCESSOR].take().unwrap().kill().await;
+        // The first primary still takes itself for the last one, whose data elections wait for.
+        std::fs::remove_dir_all(fixture.path(instance_number(FIRST), "volume/data")).unwrap();
+        nodes[FIRST] = Some(fixture.start(instance_number(FIRST)));
+        assert_takes_over(&nodes, FIRST).await;
+        kill_all(nodes.into_iter().flatten()).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make soak: a failover and a clone"]
+async fn member_that_is_too_far_behind_is_cloned_from_a_standby_and_takes_over() {
+    with_timeout(async {
+        let fixture = Fixture::new(3, "Required");
+        permit_primary(&fixture, 2, false);
+        let (fixture, mut nodes) = start_instances(fixture).await;
+        reset_table(&nodes, FIRST).await;
+        nodes[SUCCESSOR].take().unwrap().stop().await;
+        let (primary, standby) = (node_at(&nodes, FIRST), node_at(&nodes, 2));
+        primary.app_sql("INSERT INTO t VALUES (1)").await.unwrap();
+        for _ in 0..3 {
+            primary.sql("SELECT pg_switch_wal()").await.unwrap();
+            primary.sql("CHECKPOINT").await.unwrap();
+        }
+        let redo_sql = "SELECT redo_wal_file FROM pg_control_checkpoint()";
+        let segment = primary.sql(redo_sql).await.unwrap();
+        wait_until("the standby needs no earlier WAL", async || {
+            standby.sql("CHECKPOINT").await.is_ok()
+                && standby.sql(redo_sql).await.as_ref() == Ok(&segment)
+        })
+        .await;
+        remove_segments_before(&standby.config.volume.join("data/pg_wal"), &segment);
+        nodes[FIRST].take().unwrap().kill().await;
+        nodes[SUCCESSOR] = Some(fixture.start(instance_number(SUCCESSOR)));
+        assert_takes_over(&nodes, SUCCESSOR).await;
         kill_all(nodes.into_iter().flatten()).await;
     })
     .await;
