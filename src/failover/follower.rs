@@ -14,6 +14,7 @@ use super::history::{EraHistory, WalRelation, compare_wal, held_eras};
 use super::message::Message;
 use super::mutations::Mutation;
 use super::node::{DetachReason, LastHeartbeat, LocalState, Node};
+use super::persistent_state::RebuildStage;
 use super::role::Role;
 use super::types::{Configuration, Lsn, Millis, Term, VoterId};
 
@@ -133,6 +134,9 @@ impl<I: VoterId> Node<I> {
             return;
         }
         match &self.local {
+            _ if self.persistent.rebuild_stage == RebuildStage::Unusable => {
+                self.rebuild_from_primary()
+            }
             LocalState::Detached { end } => {
                 let end = *end;
                 match compare_wal(&self.persistent.history, end, history) {
@@ -233,7 +237,8 @@ impl<I: VoterId> Node<I> {
                 .is_some_and(|config| config.term == s.term && config.primary == *from)
                 && end >= s.position
         });
-        if self.persistent.rebuilding && caught_up {
+        let is_usable = self.persistent.rebuild_stage != RebuildStage::Unusable;
+        if self.persistent.rebuilding && is_usable && caught_up {
             self.validate_wal();
         }
         self.finish_wal_fetch(from, end);

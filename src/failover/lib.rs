@@ -89,7 +89,7 @@ pub use message::{
     DesiredConfiguration, Effect, Event, FailoverMilestone, Message, StandbyProgress, WalState,
 };
 pub use node::{DesiredMode, LocalState, Node};
-pub use persistent_state::{CompleteWal, PersistentState};
+pub use persistent_state::{CompleteWal, PersistentState, RebuildStage};
 pub use role::{ElectionPhase, Role};
 pub use timing::Timing;
 pub use types::{Configuration, Durability, Lsn, Millis, SyncQuorum, Term, VoterId};

@@ -153,8 +153,6 @@ pub struct Node<I: VoterId> {
     pub(super) pending_step_down_notice: Option<Term>,
     /// The source of the [`Effect::Rebuild`] in progress.
     pub(super) rebuild: Option<RebuildSource<I>>,
-    /// Whether the data directory is the result of a rebuild, and only has to catch up.
-    pub(super) is_rebuilt: bool,
     /// Whether a standby could not stream the WAL that this instance lacks.
     pub(super) is_stranded: bool,
     /// The voter from which this candidate last failed to stream or rebuild.
@@ -234,7 +232,6 @@ impl<I: VoterId> Node<I> {
             volume_full: false,
             pending_step_down_notice: None,
             rebuild: None,
-            is_rebuilt: false,
             is_stranded: false,
             failed_source: None,
             confirmed_permission: None,
@@ -270,13 +267,12 @@ impl<I: VoterId> Node<I> {
             promised: 1,
             coordinator: Some(me.clone()),
             configuration: Some(configuration),
-            rebuilding: false,
             history: vec![Era {
                 term: 1,
                 timeline: 0,
                 start: 0,
             }],
-            complete_wal: None,
+            ..PersistentState::default()
         }
     }
 

@@ -22,12 +22,26 @@ pub struct PersistentState<I: VoterId> {
     /// Whether the data directory is being rewound or re-cloned. The voter then votes without a WAL
     /// position.
     pub rebuilding: bool,
+    #[serde(default)]
+    pub rebuild_stage: RebuildStage,
     /// The newest eras of the local WAL. An era is the WAL range that one term's primary wrote.
     pub history: EraHistory,
     /// The WAL that this instance set out to obtain as a candidate, since it last accepted a
     /// configuration. If it is rebuilt on the way, this replaces the position that its vote lacks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete_wal: Option<CompleteWal>,
+}
+
+/// What is known about the data directory of a voter that is rebuilding.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum RebuildStage {
+    /// It may be able to stream from a primary, but may also differ from its recorded eras.
+    #[default]
+    Unknown,
+    /// It must be replaced, whatever its eras say.
+    Unusable,
+    /// It is the result of a rebuild, and only has to catch up.
+    Rebuilt,
 }
 
 /// A WAL that an election has shown to hold every commit that was, or will ever be, acknowledged up
@@ -60,6 +74,7 @@ impl<I: VoterId> Default for PersistentState<I> {
             coordinator: None,
             configuration: None,
             rebuilding: false,
+            rebuild_stage: RebuildStage::Unknown,
             history: EraHistory::new(),
             complete_wal: None,
         }
@@ -75,6 +90,7 @@ impl<I: VoterId> PersistentState<I> {
             promised: 0,
             coordinator: None,
             rebuilding: true,
+            complete_wal: None,
             ..self
         }
     }

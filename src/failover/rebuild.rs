@@ -8,6 +8,7 @@
 use super::history::EraHistory;
 use super::message::{Effect, WalState};
 use super::node::{LocalState, Node};
+use super::persistent_state::RebuildStage;
 use super::role::{ElectionPhase, HoldoffReason, Role};
 use super::types::{Millis, Term, VoterId};
 
@@ -48,7 +49,17 @@ impl<I: VoterId> Node<I> {
     /// Returns whether only a rebuild can make this instance's WAL valid. A mark of unknown cause
     /// counts, because the WAL may then differ from its recorded eras.
     pub(super) fn needs_rebuild(&self) -> bool {
-        self.persistent.rebuilding && !self.is_rebuilt && self.relink_source.is_none()
+        self.persistent.rebuilding && !self.is_rebuilt() && self.relink_source.is_none()
+    }
+
+    fn is_rebuilt(&self) -> bool {
+        self.persistent.rebuild_stage == RebuildStage::Rebuilt
+    }
+
+    /// Returns whether this candidate is obtaining WAL from a source that has not failed.
+    #[must_use]
+    pub fn is_obtaining_wal(&self) -> bool {
+        self.persistent.complete_wal.is_some() && self.failed_source.is_none()
     }
 
     /// Returns the WAL that a completed rebuild has left, which does not count in elections yet.
@@ -56,7 +67,7 @@ impl<I: VoterId> Node<I> {
         let LocalState::Detached { end } = self.local else {
             return None;
         };
-        self.is_rebuilt.then(|| WalState {
+        self.is_rebuilt().then(|| WalState {
             end,
             history: self.persistent.history.clone(),
         })
@@ -64,16 +75,18 @@ impl<I: VoterId> Node<I> {
 
     /// Persists that this instance votes without a WAL position from now on.
     pub(super) fn invalidate_wal(&mut self) {
-        self.is_rebuilt = false;
-        if !self.persistent.rebuilding {
-            self.persistent.rebuilding = true;
-            self.persist();
+        if self.is_rebuilt() {
+            self.persistent.rebuild_stage = RebuildStage::Unknown;
+        } else if self.persistent.rebuilding {
+            return;
         }
+        self.persistent.rebuilding = true;
+        self.persist();
     }
 
     /// Lets this instance's WAL count in elections again.
     pub(super) fn validate_wal(&mut self) {
-        self.is_rebuilt = false;
+        self.persistent.rebuild_stage = RebuildStage::Unknown;
         self.persistent.rebuilding = false;
         self.persist();
     }
@@ -104,7 +117,7 @@ impl<I: VoterId> Node<I> {
         if self.primary(now) == Some(upstream) {
             return self.rebuild_from_primary();
         }
-        self.is_stranded = true;
+        self.is_stranded = self.persistent.complete_wal.is_some();
         if matches!(&self.role, Role::Electing(e) if matches!(e.phase, ElectionPhase::FetchingWal { .. }))
         {
             self.abort_election(
@@ -119,6 +132,11 @@ impl<I: VoterId> Node<I> {
             return;
         }
         self.abort_election_up_to(now, Term::MAX);
+        if self.persistent.rebuild_stage != RebuildStage::Unusable {
+            self.persistent.rebuilding = true;
+            self.persistent.rebuild_stage = RebuildStage::Unusable;
+            self.persist();
+        }
         self.rebuild_from_primary();
     }
 
@@ -157,8 +175,8 @@ impl<I: VoterId> Node<I> {
     ) {
         self.retry_later(now);
         self.begin_holdoff(id.clone(), now, HoldoffReason::Rebuild);
-        self.is_rebuilt = false;
-        self.persistent.rebuilding = true;
+        self.invalidate_wal();
+        // `complete_wal` must be on disk even if the instance was marked before.
         self.persist();
         let is_running = matches!(&self.rebuild, Some(RebuildSource::Voter { id: i, wal: w, .. }) if *i == id && *w == wal);
         if !is_running {
@@ -188,7 +206,7 @@ impl<I: VoterId> Node<I> {
 
     pub(super) fn on_rebuilt(&mut self, history: EraHistory) {
         self.end_rebuild();
-        self.is_rebuilt = true;
+        self.persistent.rebuild_stage = RebuildStage::Rebuilt;
         self.persistent.rebuilding = true;
         self.persistent.history = history;
         self.persist();
@@ -213,9 +231,9 @@ impl<I: VoterId> Node<I> {
             return;
         }
         self.role = Role::Voter;
-        self.is_rebuilt = false;
         if !self.persistent.rebuilding || !self.persistent.history.is_empty() {
             self.persistent.rebuilding = true;
+            self.persistent.rebuild_stage = RebuildStage::Unknown;
             self.persistent.history.clear();
             self.persist();
         }

@@ -102,6 +102,11 @@ pub struct InstanceStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebuilding: Option<bool>,
 
+    /// Whether the instance is working toward an end of an outage: it is starting, rewinding, cloning or fetching WAL without repeated
+    /// failures, or is a primary whose commits wait for a standby that is catching up. Reported by the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovering: Option<bool>,
+
     /// Whether the instance has stopped PostgreSQL because the annotation `domicile.dev/fence` lists it. Reported by the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fenced: Option<bool>,

@@ -37,7 +37,11 @@ impl PermissionCheck {
                     "failed to check whether this instance may be the primary"
                 );
             });
-            let current = store_view::accept_unless_stale(Some(&known), &current.ok()?)?;
+            let current = current.ok()?;
+            // With several clusters, `known` has the highest term of any, which the local object may lack.
+            if !known.spec.is_multi_cluster() {
+                store_view::accept_unless_stale(Some(&known), &current)?;
+            }
             let entry = store_view::instance_status(&current, &instance)?;
             let is_permitted = current.metadata.uid == known.metadata.uid
                 && entry.may_be_primary == Some(true)

@@ -33,6 +33,7 @@ impl AgentView {
             lacks_wal: node.persistent_state().rebuilding
                 && node.persistent_state().complete_wal.is_none(),
             is_wal_needed: node.is_wal_needed(),
+            is_obtaining_wal: node.is_obtaining_wal(),
             has_held_data: node.persistent_state().rebuilding
                 || !node.persistent_state().history.is_empty(),
             addresses: BTreeMap::new(),

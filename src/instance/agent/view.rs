@@ -100,6 +100,8 @@ pub struct AgentView {
     pub rebuilding: bool,
     /// Like `rebuilding`, unless an election has already found the WAL that this instance will get.
     pub lacks_wal: bool,
+    /// Whether this candidate is streaming or being rebuilt from another voter.
+    pub is_obtaining_wal: bool,
     /// Whether an election may need this instance's WAL, as far as it knows.
     pub is_wal_needed: bool,
     /// Whether this volume holds, or once held, the store's data.

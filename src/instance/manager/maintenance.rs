@@ -20,6 +20,7 @@ use super::slots::is_managed_slot;
 use super::{Manager, take_if_due};
 use crate::apiserver::store_view;
 use crate::multi_cluster::coordination::CoordinationSync;
+use crate::postgres::conninfo::Upstream;
 use crate::postgres::postmaster::RunMode;
 use crate::postgres::roles::AppliedCredentials;
 use crate::postgres::usage::{self, ResourceUsage};
@@ -51,6 +52,8 @@ pub(super) struct MaintenanceState {
     pub(super) slot_orphaned_since: BTreeMap<String, Instant>,
     /// When this standby was first found not to be streaming.
     pub(super) not_streaming_since: Option<Instant>,
+    /// The upstream that this standby was last configured with.
+    last_upstream: Option<Upstream>,
     /// Whether the roles and the application's database have been set up.
     pub(super) roles_ready: bool,
     roles_checked_at: Option<Instant>,
@@ -525,6 +528,12 @@ impl Manager {
     /// Detects that the upstream has removed WAL that this standby needs. PostgreSQL would otherwise
     /// request it forever.
     fn check_wal_stream(&mut self, server_status: &server_status::ServerStatus) {
+        let upstream = self.channels.agent.view.borrow().upstream.clone();
+        // An error from a former upstream must not trigger a re-clone.
+        if upstream.is_some() && upstream != self.maintenance.last_upstream {
+            self.maintenance.last_upstream.clone_from(&upstream);
+            self.context.log_events.clear_wal_removed();
+        }
         if server_status.is_streaming() {
             self.maintenance.not_streaming_since = None;
             self.context.log_events.clear_wal_removed();
@@ -540,13 +549,11 @@ impl Manager {
         if since.elapsed() >= STREAM_ERROR_REPORT_DELAY {
             self.maintenance.last_error = self.context.log_events.last_fatal();
         }
-        // Require a current upstream, so that an error from a former primary does not trigger a
-        // re-clone.
         let view = self.channels.agent.view.borrow();
         // A primary may only have to recreate the replication slot. A candidate uses none.
         let is_due =
             view.primary.is_none() || since.elapsed() >= self.context.config.timing.stranded_after;
-        if self.context.log_events.is_wal_removed() && view.upstream.is_some() && is_due {
+        if self.context.log_events.is_wal_removed() && upstream.is_some() && is_due {
             warn!(
                 "the upstream instance no longer has the WAL that this standby needs; the standby must be re-cloned"
             );

@@ -137,6 +137,7 @@ pub fn can_defer_update(current: &InstanceStatus, updated: &InstanceStatus) -> b
         term: None,
         no_primary: None,
         rebuilding: None,
+        recovering: None,
         drills: Vec::new(),
         declared: None,
         declared_troubles: Vec::new(),

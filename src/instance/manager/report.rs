@@ -37,6 +37,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 /// the CRD schema.
 const MAX_DRILL_DATABASES: usize = 16;
 
+/// The number of consecutive failures from which another attempt no longer counts as progress.
+const REPEATED_FAILURES: u32 = 3;
+
 /// Converts a term (election number) or configuration version to the integer type of the CRDs.
 fn to_api_term(term: u64) -> i64 {
     i64::try_from(term).unwrap_or(i64::MAX)
@@ -187,6 +190,9 @@ impl Manager {
         let entry = InstanceStatus {
             durable: is_primary.then_some(durable),
             commits_wait: commits_wait.then_some(true),
+            recovering: self
+                .is_recovering(step, &view, commits_wait)
+                .then_some(true),
             volume_full: volume_full.then_some(true),
             volume_wanted: is_primary.then(|| self.desired_volume_size()).flatten(),
             witness_silent: view.witness_error.is_some().then_some(true),
@@ -212,6 +218,20 @@ impl Manager {
             ready: state.ready,
             status,
         });
+    }
+
+    /// Returns whether work is in progress that can end an outage without an administrator.
+    fn is_recovering(&self, step: &NextStep, view: &AgentView, commits_wait: bool) -> bool {
+        match self.server_status() {
+            Some(status) if commits_wait => status.replicas.iter().any(|r| r.state == "catchup"),
+            Some(_) => view.is_obtaining_wal,
+            None => {
+                let is_waiting = matches!(step, NextStep::Wait(_) | NextStep::Fail(_));
+                let is_working =
+                    !is_waiting || self.job.is_some() || view.serving || view.is_obtaining_wal;
+                is_working && self.retry.failed_attempts < REPEATED_FAILURES
+            }
+        }
     }
 
     /// Returns the (read-write, read-only) Service endpoints. Both are `None` on any instance other
@@ -287,6 +307,7 @@ impl Manager {
             patch.entry.ready = Some(false);
             patch.entry.durable = patch.entry.durable.map(|_| false);
             patch.entry.commits_wait = None;
+            patch.entry.recovering = None;
             patch.entry.message = Some("shutting down".to_owned());
             patch.configuration = None;
             patch.failover = None;

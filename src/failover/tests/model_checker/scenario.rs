@@ -123,9 +123,8 @@ impl Scenario {
                 promised: 1,
                 coordinator: Some(0),
                 configuration: Some(config.clone()),
-                rebuilding: false,
                 history: vec![era.clone()],
-                complete_wal: None,
+                ..PersistentState::default()
             };
             let mut node = self.node(id, &disk);
             let mut primary_state = None;

@@ -160,3 +160,26 @@ fn unlisted_instance_runs_only_with_a_permission_read_for_that_configuration() {
     let _ = b.step(now, Event::PermissionConfirmed((1, 2)));
     assert!(run_for_election(&mut b, now).is_some());
 }
+
+/// The WAL of a manually promoted standby looks like a prefix of the primary's, and can be longer.
+#[test]
+fn unusable_data_is_not_followed_after_a_failed_rebuild_and_a_restart() {
+    let mut b = standby("b");
+    let _ = b.step(1, Event::DataUnusable);
+    let mut b = Node::new("b", b.persistent_state().clone(), Timing::new(3_000), 2, 7);
+    let _ = b.step(3, Event::StandbyStarted { end: 900 });
+    let message = Message::Heartbeat {
+        configuration: configuration(),
+        seq: 1,
+        history: vec![era(1, 1, 0)],
+        position: 200,
+    };
+    let effects = b.step(4, Event::Message { from: "a", message });
+    assert!(
+        effects
+            .iter()
+            .any(|e| matches!(e, Effect::Rebuild { from: "a", .. })),
+        "{effects:?}"
+    );
+    assert!(!effects.contains(&Effect::Follow("a")), "{effects:?}");
+}

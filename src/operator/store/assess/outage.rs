@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
 use super::AssessmentInput;
@@ -24,6 +24,8 @@ use domicile_rules::whatif::{Voter, instance_name, quorum_configuration};
 
 /// How long an outage lasts before it is reported. A failover or a restart ends sooner.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
+/// How long a pod may take to get its image and its volume.
+const POD_START_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
 
 /// Returns the rest of the grace period, or `None` unless the status records an outage.
 pub fn remaining_grace(store: &PrivacyDataStore, now: Timestamp) -> Option<Duration> {
@@ -52,8 +54,9 @@ fn explain_missing_primary(
     quorum: &Configuration<Voter>,
 ) -> Option<String> {
     let entry = |voter: &Voter| instance_status(input.store, instance_name(voter));
-    // A primary that restarts PostgreSQL in place, as in an upgrade, keeps sending heartbeats.
-    if input.instances.iter().any(|i| is_catching_up(input, i)) {
+    // A primary that restarts PostgreSQL in place, as in an upgrade, has not lost its role.
+    let is_in_office = entry(&quorum.primary).is_none_or(|e| e.no_primary != Some(true));
+    if is_in_office && is_recovering(input, instance_name(&quorum.primary)) {
         return None;
     }
     let absences: Vec<(&Voter, &str)> = quorum
@@ -98,7 +101,7 @@ fn explain_missing_primary(
              another of the store's regions"
                 .to_owned(),
         ),
-        None if input.instances.iter().any(|i| is_starting(input, i)) || is_starting_elsewhere(input.store) => return None,
+        None if is_any_recovering(input) => return None,
         // An instance that was cut off during the outage has left a report that still looks current.
         None => (
             "the instances cannot agree on one".to_owned(),
@@ -118,18 +121,13 @@ fn explain_blocked_commits(
     input: &AssessmentInput<'_>,
     quorum: &Configuration<Voter>,
 ) -> Option<String> {
-    let mut standbys = input
-        .instances
-        .iter()
-        .filter(|i| i.name != input.leader.name);
-    // A new store's standbys are not voters yet.
-    let has_standbys = quorum.data_voters().count() > 1;
-    let is_coming = standbys.any(|i| is_catching_up(input, i) || is_pod_starting(input, i))
-        || is_starting_elsewhere(input.store);
+    // A new store's standbys are not voters yet. Only the primary's cluster sees them catch up.
+    let is_known = quorum.data_voters().count() > 1
+        && !remote_clusters::is_remote(input.store, input.leader.name);
     let waited_for = quorum
         .data_voters()
         .filter(|voter| **voter != quorum.primary);
-    (has_standbys && !is_coming).then(|| {
+    (is_known && !is_any_recovering(input)).then(|| {
         format!(
             "commits are blocked until {} of the standbys {} stream from the primary. Bring the missing instances back, or set \
              spec.durability to Preferred to acknowledge commits without them",
@@ -195,7 +193,8 @@ fn local_absence(
     let is_lost_node = |n: &NodeFacts| {
         Some(&n.name) == node && !n.usable && !input.topology.draining_nodes.contains(&n.name)
     };
-    if unschedulable_reason(pod).is_some()
+    if !is_running(instance) && !is_pod_starting(input, instance)
+        || unschedulable_reason(pod).is_some()
         || pod.status.as_ref().and_then(container_error).is_some()
     {
         Some("cannot start")
@@ -208,39 +207,50 @@ fn local_absence(
     }
 }
 
-/// Returns the instance's report if nothing keeps it from running.
-fn report_if_present<'a>(
-    input: &AssessmentInput<'a>,
-    instance: &Instance<'_>,
-) -> Option<&'a InstanceStatus> {
-    instance_status(input.store, &instance.name)
-        .filter(|entry| local_absence(input, instance, entry).is_none())
-}
-
 fn is_pod_starting(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> bool {
-    let phase = instance
+    let created = instance
         .pod
-        .and_then(|pod| pod.status.as_ref()?.phase.as_deref());
-    phase != Some("Running") && report_if_present(input, instance).is_some()
+        .and_then(|pod| pod.metadata.creation_timestamp.as_ref());
+    !is_running(instance)
+        && created.is_some_and(|at| input.now.duration_since(at.0) < POD_START_TIMEOUT)
 }
 
-/// Returns whether the instance's pod or its PostgreSQL is starting.
-fn is_starting(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> bool {
-    is_pod_starting(input, instance)
-        || report_if_present(input, instance)
-            .is_some_and(|e| e.role == Some(InstanceRole::Starting))
+fn is_running(instance: &Instance<'_>) -> bool {
+    instance
+        .pod
+        .and_then(|pod| pod.status.as_ref()?.phase.as_deref())
+        == Some("Running")
 }
 
-fn is_starting_elsewhere(store: &PrivacyDataStore) -> bool {
-    let mut remote = store.status.iter().flat_map(|s| &s.elsewhere);
-    // Readiness is known only while the instance's cluster is reporting.
-    remote.any(|e| e.role == Some(InstanceRole::Starting) && e.ready.is_some())
+/// Returns whether the instance or its pod is making progress.
+fn is_recovering(input: &AssessmentInput<'_>, name: &str) -> bool {
+    if let Some(remote) = remote_clusters::remote_status(input.store, name) {
+        // Readiness is known only while the instance's cluster is reporting.
+        return remote.role == Some(InstanceRole::Starting) && remote.ready.is_some();
+    }
+    let instance = input.instances.iter().find(|i| i.name == name);
+    instance
+        .zip(instance_status(input.store, name))
+        .is_some_and(|(instance, entry)| {
+            let is_working = is_running(instance) && entry.recovering == Some(true);
+            local_absence(input, instance, entry).is_none()
+                && (is_working || is_pod_starting(input, instance))
+        })
 }
 
-/// Returns whether the instance is in contact with a primary, or is one, but does not serve yet.
-fn is_catching_up(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> bool {
-    report_if_present(input, instance)
-        .is_some_and(|e| e.no_primary != Some(true) && e.ready == Some(false))
+fn is_any_recovering(input: &AssessmentInput<'_>) -> bool {
+    let remote = input
+        .store
+        .status
+        .iter()
+        .flat_map(|s| &s.elsewhere)
+        .map(|e| &e.name);
+    input
+        .instances
+        .iter()
+        .map(|i| &i.name)
+        .chain(remote)
+        .any(|name| is_recovering(input, name))
 }
 
 fn names<'a>(voters: impl Iterator<Item = &'a Voter>) -> String {

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use jiff::SignedDuration;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::world::{World, sample_world};
+use super::world::{NOW, World, sample_world};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 
@@ -108,6 +109,7 @@ fn is_not_stalled_while_a_candidate_is_rebuilt_or_the_primary_restarts() {
         2 => {
             report_no_primary(entry);
             entry.role = Some(InstanceRole::Starting);
+            entry.recovering = Some(true);
         }
         _ => report_no_primary(entry),
     });
@@ -116,6 +118,7 @@ fn is_not_stalled_while_a_candidate_is_rebuilt_or_the_primary_restarts() {
         entry.ready = Some(false);
         if n == 1 {
             entry.role = Some(InstanceRole::Starting);
+            entry.recovering = Some(true);
         }
     });
     assert_eq!(stalled(restarts), None);
@@ -123,14 +126,35 @@ fn is_not_stalled_while_a_candidate_is_rebuilt_or_the_primary_restarts() {
 
 #[test]
 fn blocked_commits_stall_the_store_unless_a_standby_is_catching_up() {
-    let blocked = |standby_ready| {
-        store_with(&[2, 3], |n, entry| match n {
-            1 => entry.commits_wait = Some(true),
-            _ => entry.ready = Some(standby_ready),
+    let blocked = |is_catching_up| {
+        store_with(&[2, 3], |n, entry| {
+            if n == 1 {
+                entry.commits_wait = Some(true);
+                entry.recovering = Some(is_catching_up);
+            }
         })
     };
-    // A standby that is cut off has left its last report.
     let expected = "commits are blocked until 1 of the standbys consumers-2, consumers-3 stream from the primary";
-    assert_stalled(blocked(true), reasons::STANDBYS_MISSING, expected);
-    assert_eq!(stalled(blocked(false)), None);
+    assert_stalled(blocked(false), reasons::STANDBYS_MISSING, expected);
+    assert_eq!(stalled(blocked(true)), None);
+}
+
+#[test]
+fn pod_that_does_not_start_stalls_the_store_after_five_minutes() {
+    let starting_for = |minutes| {
+        let mut world = store_with(&[], |n, entry| match n {
+            1 => entry.ready = Some(false),
+            _ => report_no_primary(entry),
+        });
+        let pod = &mut world.observed.workload.pods[0];
+        pod.status = None;
+        pod.metadata.creation_timestamp = Some(Time(NOW - SignedDuration::from_mins(minutes)));
+        world
+    };
+    assert_eq!(stalled(starting_for(4)), None);
+    assert_stalled(
+        starting_for(5),
+        reasons::NO_PRIMARY,
+        "consumers-1 cannot start",
+    );
 }
