@@ -21,6 +21,8 @@ part instance-upgrade 2 'instance::upgrade::*'
 part instance-parameters 2 'instance::parameters::*'
 part instance-backups 3 'instance::*backup*' 'instance::*restore*'
 part instance-failover 3 'instance::*'
+part faults-local 1 'faults::local::*'
+part faults-testbed 1 'faults::testbed::*'
 part postgres-versions 1 check::postgres_16 check::postgres_18
 part connectors-java 2 'rights::connectors::kafka*' 'rights::connectors::opensearch*'
 part connectors-schemas 2 'rights::connectors::data_map::*' 'rights::connectors::random_schemas::*' 'rights::discovery_corpus::*'

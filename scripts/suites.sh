@@ -5,6 +5,8 @@
 tests() {
   [[ " $* " != *" --test manifests "* ]] || use_helm || return
   [[ " $* " != *" --test rights "* ]] || use_axe || return
+  # Cargo does not build the binaries of another package for a test.
+  [[ " $* " != *" --test faults "* ]] || build --bin domicile || return
   # shellcheck disable=SC2154 # Assigned in build.sh.
   cargo test "${workspace_flags[@]}" "$@"
 }
@@ -63,6 +65,7 @@ component_tests() {
   done
   # The histories keep two cores busy by themselves.
   without_leaks component_test instance sample_histories || status=$?
+  without_leaks tests --test faults || status=$?
   return "$status"
 }
 # component_test TARGET [FILTER…]

@@ -209,7 +209,7 @@ pub async fn apply_policy(harness: &Harness, regions: &[&str]) -> Result<()> {
 
 /// Sets the percentage of stores that the operator may stop within 15 minutes. The benchmark needs
 /// it to stop all of them repeatedly.
-async fn set_max_stopped_percent(harness: &Harness, percent: u8) -> Result<()> {
+pub async fn set_max_stopped_percent(harness: &Harness, percent: u8) -> Result<()> {
     let operator = "deployment/domicile-operator";
     let setting = format!("DOMICILE_RESIDENCY_MOST_STOPPED={percent}");
     for args in [
@@ -222,14 +222,14 @@ async fn set_max_stopped_percent(harness: &Harness, percent: u8) -> Result<()> {
     Ok(())
 }
 
-async fn patch_node_labels(harness: &Harness, node: &str, labels: &Value) -> Result<()> {
+pub async fn patch_node_labels(harness: &Harness, node: &str, labels: &Value) -> Result<()> {
     let nodes: Api<Node> = Api::all(harness.client());
     let patch = Patch::Merge(json!({ "metadata": { "labels": labels } }));
     nodes.patch(node, &PatchParams::default(), &patch).await?;
     Ok(())
 }
 
-async fn restore_region_labels(harness: &Harness) -> Result<()> {
+pub async fn restore_region_labels(harness: &Harness) -> Result<()> {
     for node in NODES {
         patch_node_labels(
             harness,
