@@ -528,10 +528,15 @@ async fn wait_for_free_ports(ports: [SocketAddr; 2]) {
 }
 
 impl Node {
+    /// Starts a graceful stop, as SIGTERM does.
+    pub fn request_stop(&self) {
+        self.stop.send_replace(Some(ShutdownMode::Fast));
+    }
+
     /// Stops the instance gracefully and waits for it to exit.
     pub async fn stop(mut self) {
         let ports = [self.config.http, self.config.peers];
-        self.stop.send_replace(Some(ShutdownMode::Fast));
+        self.request_stop();
         tokio::time::timeout(WAIT_TIMEOUT, &mut self.task)
             .await
             .expect("the graceful stop timed out")

@@ -1,4 +1,4 @@
-//! Tests a requested switchover with a slow checkpoint, to a standby that is slower than the old primary.
+//! Tests switchovers with a slow checkpoint, and to a standby that is slower than the old primary.
 
 use domicile::api::labels::PROMOTE;
 use domicile::api::privacy_data_store::InstanceRole;
@@ -84,6 +84,43 @@ async fn slow_switchover_target_is_promoted_on_first_attempt() {
         let gap = verify_writes("slow switchover target", &nodes, target, writer).await;
         println!("nothing was acknowledged for {gap:?}");
         kill_all(nodes.into_iter().flatten()).await;
+    })
+    .await;
+}
+
+/// The operator deletes the pod of a primary on a forbidden node, even if it has no successor.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forbidden_primary_stops_serving_without_waiting_for_checkpoint() {
+    with_timeout(async {
+        let fixture = Fixture::new(1, "Preferred");
+        let node = fixture.start(1);
+        fixture.wait_for_ready(1).await;
+        fixture.update_store(|o| {
+            o.status.as_mut().unwrap().instances[0].may_be_primary = Some(false);
+        });
+        // A later change of the store shows that the manager has seen the first.
+        let fingerprint =
+            fixture.set_parameters(&[("shared_buffers", "16MB"), ("work_mem", "5MB")]);
+        wait_until("the parameters are loaded", async || {
+            fixture.instance_status(1).parameters.as_ref() == Some(&fingerprint)
+        })
+        .await;
+
+        let checkpointer = find_process(&node, "checkpointer").await;
+        checkpointer.signal(Signal::SIGSTOP).unwrap();
+        node.request_stop();
+        let sql = "SELECT count(*) FROM pg_stat_activity WHERE query = 'CHECKPOINT'";
+        wait_until("PostgreSQL rejects sessions", async || {
+            let checkpoints = node.sql(sql).await;
+            assert_ne!(
+                checkpoints.as_deref(),
+                Ok("1"),
+                "it served during a checkpoint"
+            );
+            checkpoints.is_err()
+        })
+        .await;
+        node.kill().await;
     })
     .await;
 }

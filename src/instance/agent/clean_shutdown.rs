@@ -22,6 +22,15 @@ use domicile_failover::Lsn;
 
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
+/// Whether PostgreSQL may keep serving while the shutdown is prepared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    /// It serves during a checkpoint, and while the poolers' transactions finish.
+    Normal,
+    /// It stops serving at once, because the instance is being stopped in a forbidden location.
+    Urgent,
+}
+
 /// The primary's WAL sender processes. During shutdown, each exits once its standby has confirmed
 /// the last record.
 #[derive(Default)]
@@ -82,8 +91,9 @@ impl LocalPostgres {
         &self,
         timeout: Duration,
         successor: Option<String>,
+        urgency: Urgency,
     ) -> Option<Lsn> {
-        self.shut_down_with_notice(timeout, successor, Duration::ZERO)
+        self.shut_down_with_notice(timeout, successor, Duration::ZERO, urgency)
             .await
             .0
     }
@@ -94,6 +104,7 @@ impl LocalPostgres {
         timeout: Duration,
         successor: Option<String>,
         consumer_timeout: Duration,
+        urgency: Urgency,
     ) -> (Option<Lsn>, Option<SwitchoverNotice>) {
         let mut started_at = Instant::now();
         let mut senders = WalSenders::default();
@@ -117,13 +128,18 @@ impl LocalPostgres {
                 // Checkpoint now to shorten the shutdown checkpoint, during which clients cannot
                 // connect. This is the last statement because a checkpoint that times out still
                 // blocks the session.
-                let checkpoint = session
-                    .execute_with_timeout("CHECKPOINT", timeout / 2)
-                    .await;
-                usable_session = checkpoint.is_ok().then_some(session);
+                if urgency == Urgency::Normal {
+                    let checkpoint = session
+                        .execute_with_timeout("CHECKPOINT", timeout / 2)
+                        .await;
+                    usable_session = checkpoint.is_ok().then_some(session);
+                }
             }
             let announced_at = Instant::now();
-            let notice = self.poolers.announce_switchover(usable_session).await;
+            let notice = match urgency {
+                Urgency::Normal => self.poolers.announce_switchover(usable_session).await,
+                Urgency::Urgent => None,
+            };
             // Waiting for the poolers must not use up the time for a clean shutdown.
             started_at += announced_at.elapsed();
             *session_guard = None;

@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use tracing::{error, info, warn};
 
+use super::clean_shutdown::Urgency;
 use super::envelope::Envelope;
 use super::operations::Operation;
 use super::upstream::UpstreamState;
 use super::{Agent, voter_ids};
+use crate::apiserver::store_view;
 use crate::postgres::volume_space::SpaceLevel;
 use domicile_failover::{Effect, FailoverMilestone, Message, PersistentState};
 
@@ -64,7 +66,16 @@ impl Agent {
             }
             Effect::StopCleanly => {
                 let successor = self.node.switchover_target().cloned();
-                self.operations.push(Operation::ShutDownCleanly(successor));
+                let is_forbidden = self.directory.store().is_some_and(|store| {
+                    store_view::is_forbidden_as_primary(&store, &self.config.instance)
+                });
+                let urgency = if is_forbidden && self.shutdown_state.is_requested() {
+                    Urgency::Urgent
+                } else {
+                    Urgency::Normal
+                };
+                self.operations
+                    .push(Operation::ShutDownCleanly(successor, urgency));
             }
             Effect::Upgrade => {
                 info!("stopping PostgreSQL on this primary for a major version upgrade");

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
+use super::clean_shutdown::Urgency;
 use super::postgres::{LocalPostgres, ReplicationStatus};
 use crate::postgres::procfs::ProcessId;
 use domicile_failover::SyncQuorum;
@@ -29,7 +30,7 @@ pub(super) enum Operation {
     EnforceQuorum(SyncQuorum<String>),
     Promote,
     /// Shuts down so that the given successor, or every standby if there is none, receives all WAL.
-    ShutDownCleanly(Option<String>),
+    ShutDownCleanly(Option<String>, Urgency),
     /// Restarts the primary's PostgreSQL as a primary. Holds how long it waits for logical consumers.
     Restart(Duration),
     /// Waits until a standby without an upstream has replayed all its WAL.
@@ -205,9 +206,9 @@ async fn run_operation(postgres: &LocalPostgres, operation: Operation) -> Operat
             .map_or_else(failed(FailedOperation::Promote), |(timeline, start)| {
                 OperationOutcome::Promoted(timeline, start)
             }),
-        Operation::ShutDownCleanly(successor) => OperationOutcome::Stopped(
+        Operation::ShutDownCleanly(successor, urgency) => OperationOutcome::Stopped(
             postgres
-                .shut_down_cleanly(CLEAN_SHUTDOWN_TIMEOUT, successor)
+                .shut_down_cleanly(CLEAN_SHUTDOWN_TIMEOUT, successor, urgency)
                 .await,
         ),
         Operation::Restart(consumer_timeout) => {

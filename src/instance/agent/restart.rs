@@ -12,6 +12,7 @@ use anyhow::ensure;
 use nix::sys::signal::Signal;
 use tokio::time::sleep;
 
+use super::clean_shutdown::Urgency;
 use super::postgres::LocalPostgres;
 use crate::postgres::{postmaster, wal};
 use domicile_shared::clock::boottime_ms;
@@ -29,7 +30,7 @@ impl LocalPostgres {
     pub async fn restart_primary(&self, consumer_timeout: Duration) -> anyhow::Result<()> {
         // Poolers hold their clients' transactions until the notice is dropped.
         let (_, _notice) = self
-            .shut_down_with_notice(SHUTDOWN_TIMEOUT, None, consumer_timeout)
+            .shut_down_with_notice(SHUTDOWN_TIMEOUT, None, consumer_timeout, Urgency::Normal)
             .await;
         // Crash recovery may replay prepared transactions that exceed the lower limits, and the
         // standbys could not take over while it runs.

@@ -12,6 +12,10 @@ impl ShutdownState {
         self.requested = true;
     }
 
+    pub(super) fn is_requested(&self) -> bool {
+        self.requested
+    }
+
     /// Records that PostgreSQL was shut down cleanly for a switchover.
     pub(super) fn record_stopped(&mut self) {
         self.stopped_for_switchover = true;

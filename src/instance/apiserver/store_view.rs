@@ -282,6 +282,12 @@ pub fn is_leaving(store: &PrivacyDataStore, instance: &str) -> bool {
     instance_status(store, instance).is_some_and(|e| e.leaving == Some(true))
 }
 
+/// Returns whether the operator has found that the instance must not be the primary.
+#[must_use]
+pub fn is_forbidden_as_primary(store: &PrivacyDataStore, instance: &str) -> bool {
+    instance_status(store, instance).is_some_and(|e| e.may_be_primary == Some(false))
+}
+
 /// Extracts the parts of the store that the manager's planner needs.
 #[must_use]
 pub fn summarize(

@@ -10,6 +10,7 @@ use tracing::{info, warn};
 
 use super::{Manager, wait_for_postgres_exit, wait_for_view_change};
 use crate::agent::AgentInput;
+use crate::apiserver::store_view;
 use crate::postgres::postmaster::ShutdownMode;
 use crate::probes::StatusSnapshot;
 
@@ -36,7 +37,14 @@ impl Manager {
 
     async fn stop_serving(&mut self, mode: ShutdownMode) {
         info!(how = ?mode, "shutting down");
+        let (store, instance) = (
+            self.store_cache.store.as_deref(),
+            &self.context.config.instance,
+        );
+        let is_forbidden = store.is_some_and(|s| store_view::is_forbidden_as_primary(s, instance));
+        // PostgreSQL keeps serving during the checkpoint, which a forbidden primary must not.
         if mode == ShutdownMode::Fast
+            && !is_forbidden
             && self
                 .server_status()
                 .is_some_and(|status| !status.in_recovery)
