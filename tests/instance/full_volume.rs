@@ -309,3 +309,34 @@ async fn diverged_instance_rejoins_although_its_volume_was_full() {
     }))
     .await;
 }
+
+/// A primary on a full volume crashes when it creates a segment. Depending on timing, the standbys
+/// then have the first part of a record, up to the segment boundary.
+#[tokio::test]
+#[ignore = "make soak: waits for a failover"]
+async fn commits_resume_after_a_record_was_torn_at_a_segment_boundary() {
+    let fixture = Fixture::new(3, "Required").with_detection_seconds(5);
+    let (fixture, nodes) = start_instances(fixture).await;
+    let primary = nodes[0].as_ref().unwrap();
+    primary.sql("SELECT pg_switch_wal()").await.unwrap();
+    reset_table(&nodes, 0).await;
+    let record = "SELECT pg_walfile_name(pg_logical_emit_message(true, 'x', repeat('x', 5000000)))";
+    let segment = format!("volume/data/pg_wal/{}", primary.sql(record).await.unwrap());
+    wait_until("both standbys have begun the segment", async || {
+        (2..=3).all(|n| fixture.path(n, &segment).exists())
+    })
+    .await;
+    for node in nodes.into_iter().flatten().rev() {
+        node.kill().await;
+    }
+
+    let nodes = [2, 3].map(|n| {
+        std::fs::remove_file(fixture.path(n, &segment)).unwrap();
+        Some(fixture.start(n))
+    });
+    let primary = nodes[wait_for_primary(&nodes, 1).await].as_ref().unwrap();
+    let commit = primary.app_sql("INSERT INTO t VALUES (1)");
+    let committed = tokio::time::timeout(WAIT_TIMEOUT, commit).await;
+    committed.expect("the commit is blocked").unwrap();
+    kill_all(nodes.into_iter().flatten()).await;
+}

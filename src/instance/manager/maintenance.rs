@@ -119,6 +119,7 @@ impl Manager {
         match mode {
             RunMode::Primary | RunMode::Bootstrap if !server_status.in_recovery => {
                 self.track_streaming_standbys(&server_status);
+                self.skip_torn_record().await;
                 self.check_all_instances_ready(mode, &server_status);
                 self.poll_wal_size().await;
                 self.track_primary_slots(&server_status);
@@ -277,6 +278,29 @@ impl Manager {
         since.retain(|name, _| streaming.contains(name.as_str()));
         for name in streaming {
             since.entry(name.to_owned()).or_insert_with(Instant::now);
+        }
+    }
+
+    /// Lets a standby stream that waits for the rest of a record of the former primary.
+    ///
+    /// If that primary crashed at a segment boundary, as it does on a full volume, the standby
+    /// requests the next segment and is refused until this primary has reached it. That may never
+    /// happen, because commits wait for the standby. Once the standby reads the segment, it discards
+    /// the record and continues where this primary's timeline begins.
+    async fn skip_torn_record(&self) {
+        // The commit record begins the new segment.
+        const SWITCH_SEGMENT_SQL: &str = "SELECT set_config('synchronous_commit', 'local', true), \
+            pg_current_xact_id(), pg_switch_wal()";
+        if let Some(session) = self.postgres.as_ref().and_then(RunningPostgres::session)
+            && self.context.log_events.take_standby_ahead()
+        {
+            info!("switching to the next WAL segment, which a standby has requested");
+            if let Err(e) = session.execute(SWITCH_SEGMENT_SQL).await {
+                warn!(
+                    error = format!("{e:#}"),
+                    "failed to switch to the next WAL segment"
+                );
+            }
         }
     }
 

@@ -39,6 +39,7 @@ pub struct LogEvents {
     wal_removed_at: Mutex<Option<Instant>>,
     disk_full: AtomicBool,
     failed_write: AtomicBool,
+    standby_ahead: AtomicBool,
     forwards_statements: AtomicBool,
     client_errors: AtomicU64,
     canceled_commits: AtomicU64,
@@ -80,6 +81,11 @@ impl LogEvents {
         self.failed_write.swap(false, Ordering::Relaxed)
     }
 
+    /// Returns whether a standby has requested WAL beyond this server's end since the last call.
+    pub fn take_standby_ahead(&self) -> bool {
+        self.standby_ahead.swap(false, Ordering::Relaxed)
+    }
+
     /// Returns the total number of warnings and errors of client backends.
     pub fn client_errors(&self) -> u64 {
         self.client_errors.load(Ordering::Relaxed)
@@ -110,7 +116,7 @@ impl LogEvents {
             .unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// Records the conditions that `record` indicates: a full disk, removed WAL or a fatal error.
+    /// Records the conditions that `record` indicates, such as a full disk or removed WAL.
     fn observe(&self, record: &LogRecord<'_>) {
         // A client's sort can exhaust its temporary space, and SQL can raise any SQLSTATE. Count
         // only errors that stop the server.
@@ -118,6 +124,9 @@ impl LogEvents {
         if record.code == "53100" || record.text.contains(NO_SPACE_ERROR) {
             self.failed_write.store(true, Ordering::Relaxed);
             self.disk_full.fetch_or(affects_server, Ordering::Relaxed);
+        }
+        if record.backend == "walsender" && record.text.contains("is ahead of the WAL flush") {
+            self.standby_ahead.store(true, Ordering::Relaxed);
         }
         if !is_system_process(record.backend) {
             return;
