@@ -184,6 +184,8 @@ impl World {
             }
             Effect::ConfirmPermission(version) => {
                 if self.desired.may_be_primary.contains(&self.slots[i].id) {
+                    let confirmed = self.oracle.confirmed.entry(self.slots[i].id).or_default();
+                    *confirmed = version.max(*confirmed);
                     let event = SimEvent::NodeEvent {
                         slot: i,
                         boot,

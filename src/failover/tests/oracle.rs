@@ -23,6 +23,8 @@ pub struct Oracle {
     /// or served under it. The WAL of a voter with an older configuration is irrelevant: every
     /// election learns of this configuration and uses its members.
     pub committed: (Term, u64),
+    /// The newest configuration for which the API server confirmed each instance's permission.
+    pub confirmed: BTreeMap<SimId, (Term, u64)>,
     /// When the first commit of each term was acknowledged.
     pub first_commit_at: BTreeMap<Term, Millis>,
     /// False after a fault that voids the timing guarantee of the lease (rule 6).
@@ -43,7 +45,24 @@ impl Oracle {
         }
     }
 
+    /// Returns whether the candidate that proposes `config` is listed in a configuration that is not
+    /// outdated, or has had its permission confirmed for one.
+    fn is_permitted(&self, config: &Configuration<SimId>) -> bool {
+        let mut current = self.configurations.range(self.committed..).map(|(_, c)| c);
+        current.any(|c| c.may_be_primary.contains(&config.primary))
+            || self.confirmed.get(&config.primary) >= Some(&self.committed)
+    }
+
     pub fn check_configuration(&mut self, config: &Configuration<SimId>) {
+        let is_new_proposal = config.version == 1
+            && config.term > self.committed.0.max(2)
+            && !self.configurations.contains_key(&config.term_version());
+        if is_new_proposal && !self.is_permitted(config) {
+            self.fail(format!(
+                "{} runs without permission: {config:?}",
+                config.primary
+            ));
+        }
         let recorded = self
             .configurations
             .entry(config.term_version())

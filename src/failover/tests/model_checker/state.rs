@@ -310,7 +310,9 @@ impl State {
         {
             self.fail(Violation::QuorumNotEnforced);
         }
-        if !config.may_be_primary.contains(&id) {
+        // A candidate lists itself in its own proposal.
+        let mut earlier = self.configurations.range(..(config.term, 0));
+        if !earlier.any(|(_, c)| c.may_be_primary.contains(&id)) {
             self.fail(Violation::NotPermitted);
         }
         let lost = self.acknowledged.iter().any(|(term, index, record)| {
