@@ -607,7 +607,9 @@ spec:
                     description: >-
                       Time in seconds after which an unresponsive instance is considered failed. If
                       that instance is the primary, a failover starts. The value 1 is extended to 1.2
-                      seconds, to tolerate a pause of half a second. Defaults to 3.
+                      seconds, to tolerate a pause of half a second. A CPU limit in `resources` extends
+                      the time to 1 second divided by the limit in cores, up to 20 seconds. Defaults to
+                      3.
                     format: int32
                     maximum: 300
                     minimum: 1
@@ -2537,8 +2539,8 @@ spec:
                       type: boolean
                     featureLevel:
                       description: >-
-                        Number that identifies which multi-cluster features the remote instance's
-                        Domicile release supports.
+                        Number that identifies which features the remote instance's Domicile release
+                        supports.
                       format: int32
                       minimum: 0
                       type: integer
@@ -2549,8 +2551,8 @@ spec:
                       type: string
                     ready:
                       description: >-
-                        Whether the remote instance is ready. A primary is ready when it accepts
-                        writes. A standby is ready when it streams WAL from the primary.
+                        Whether the remote instance is ready. A primary is ready when it serves
+                        clients. A standby is ready when it streams WAL from the primary.
                       type: boolean
                     recordsErasures:
                       description: True if the instance has the public key for the erasure journal.
@@ -2641,6 +2643,9 @@ spec:
                       - toVersion
                       type: object
                       x-kubernetes-map-type: atomic
+                    volumeFull:
+                      description: Whether the remote instance's volume is full, so that writes to it fail.
+                      type: boolean
                     volumeWanted:
                       description: >-
                         Size of the primary's volume, or the size requested for it if it is being
@@ -2768,9 +2773,9 @@ spec:
                       type: integer
                     featureLevel:
                       description: >-
-                        Number that identifies which multi-cluster features the instance's Domicile
-                        release supports. Unset for a release that supports only replication and failover
-                        across clusters. Reported by the instance.
+                        Number that identifies which features the instance's Domicile release supports.
+                        Unset for a release that supports only replication and failover across clusters.
+                        Reported by the instance.
                       format: int32
                       minimum: 0
                       type: integer
@@ -2939,14 +2944,23 @@ spec:
                       type: boolean
                     ready:
                       description: >-
-                        Whether the instance is ready. A primary is ready when it accepts writes. A
+                        Whether the instance is ready. A primary is ready when it serves clients. A
                         standby is ready when it streams WAL from the primary. Reported by the instance.
+                      type: boolean
+                    rebuilding:
+                      description: >-
+                        Whether the instance's WAL does not count in the election, because a rewind or
+                        clone from the last primary is unfinished. Reported by the instance, and only
+                        with `noPrimary`.
                       type: boolean
                     recordsErasures:
                       description: >-
                         True if the instance has the public key for the erasure journal, from which a
                         restore re-applies erasures. An instance of a multi-cluster store with backups
                         needs the key to become eligible for promotion. Reported by the instance.
+                      type: boolean
+                    recovering:
+                      description: "Whether the instance is working toward an end of an outage: it is starting, rewinding, cloning or fetching WAL without repeated failures, or is a primary whose commits wait for a standby that is catching up. Reported by the instance."
                       type: boolean
                     region:
                       description: Region in which the instance is placed. Set by the operator.
@@ -3115,6 +3129,11 @@ spec:
                       - toVersion
                       type: object
                       x-kubernetes-map-type: atomic
+                    volumeFull:
+                      description: >-
+                        Whether the instance's volume is full, so that writes to it fail. Reported by
+                        the instance.
+                      type: boolean
                     volumeWanted:
                       description: >-
                         Size to which the volumes should be expanded because they are nearly full.
