@@ -160,7 +160,8 @@ impl Default for InstanceTiming {
             file_poll_interval: Duration::from_secs(10),
             use_cached_store_after: Duration::from_secs(3),
             statement_timeout: Duration::from_secs(3),
-            stranded_after: Duration::from_secs(60),
+            // Commits may be waiting for this standby. The primary recreates a lost slot in a second.
+            stranded_after: Duration::from_secs(10),
             clone_stall_timeout: Duration::from_secs(300),
             backoff: Duration::from_secs(1),
             backoff_max: Duration::from_secs(30),
