@@ -119,6 +119,7 @@ impl Agent {
             address: self.config.address,
             major: self.majors.get(&self.config.instance).copied(),
             low_space: self.space.level != SpaceLevel::Ample,
+            detection: Some(self.directory.shortest_detection_seconds()),
             message,
         };
         match envelope.encode() {

@@ -27,6 +27,9 @@ pub(super) struct Envelope {
         skip_serializing_if = "std::ops::Not::not"
     )]
     pub(super) low_space: bool,
+    /// The failure detection time on which the sender bases its lease, in seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) detection: Option<u32>,
     pub(super) message: Message<String>,
 }
 
@@ -105,6 +108,7 @@ mod tests {
                 address: Ipv6Addr::from(u128::MAX).into(),
                 major: Some(18),
                 low_space: true,
+                detection: Some(u32::MAX),
                 message,
             };
             let body = envelope.encode().unwrap();

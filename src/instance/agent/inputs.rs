@@ -22,7 +22,7 @@ use crate::multi_cluster::report::ClusterReport;
 use crate::peers::PeerEvent;
 use crate::postgres::settings;
 use domicile_api::PrivacyDataStore;
-use domicile_failover::{DesiredConfiguration, Effect, Event, Node, Role};
+use domicile_failover::{DesiredConfiguration, Effect, Event, Message, Node, Role};
 use domicile_shared::clock::boottime_ms;
 
 impl Agent {
@@ -50,6 +50,17 @@ impl Agent {
                 self.majors
                     .extend(envelope.major.map(|major| (from, major)));
                 self.space.record_peer(&envelope.from, envelope.low_space);
+                let starts_lease = matches!(
+                    envelope.message,
+                    Message::Heartbeat { .. } | Message::Accept { .. }
+                );
+                if starts_lease
+                    && self
+                        .directory
+                        .set_primary_detection_seconds(envelope.detection.unwrap_or(0))
+                {
+                    self.apply_timing();
+                }
                 self.clusters.record_heartbeat(&envelope.message);
                 self.failover_tracker.observe_message(&envelope.message);
                 Some(Event::Message {

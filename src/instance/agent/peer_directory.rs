@@ -29,6 +29,10 @@ pub(super) struct PeerDirectory {
     resolved_addresses: ResolvedAddresses,
     /// The failure detection time of each remote cluster.
     remote_detection_seconds: Vec<u32>,
+    /// The longest time that a CPU limit has called for. The pod keeps its limit until it is replaced.
+    throttling_seconds: u32,
+    /// The detection time on which the primary bases its lease. Its copy of the store may differ.
+    primary_detection_seconds: u32,
 }
 
 impl PeerDirectory {
@@ -42,6 +46,7 @@ impl PeerDirectory {
     /// instances that both restart with new addresses cannot reach each other to report them.
     pub(super) fn replace_store(&mut self, new: &Arc<PrivacyDataStore>) -> Vec<(String, IpAddr)> {
         self.store = Some(new.clone());
+        self.throttling_seconds = self.throttling_seconds.max(new.spec.throttling_seconds());
         let mut moved = Vec::new();
         for entry in new.status.iter().flat_map(|s| &s.instances) {
             if let Some(address) = entry.address.as_deref().and_then(|a| a.parse().ok())
@@ -108,7 +113,7 @@ impl PeerDirectory {
             let mut instances = store.status.iter().flat_map(|s| &s.instances);
             instances.any(|instance| instance.feature_level == Some(1))
         });
-        let local = store.map(|s| s.spec.detection_seconds());
+        let local = store.map(|s| s.spec.detection_seconds().max(self.throttling_seconds));
         local
             .into_iter()
             .chain(unextended.map(|s| s.spec.failover.detection_seconds.unsigned_abs()))
@@ -119,10 +124,21 @@ impl PeerDirectory {
         self.remote_detection_seconds = seconds;
     }
 
-    /// Returns the longest detection time of all clusters, so that no standby gives up on a primary
-    /// that uses a longer one.
+    /// Records the detection time that a primary has stated, and returns whether it changed.
+    pub(super) fn set_primary_detection_seconds(&mut self, seconds: u32) -> bool {
+        std::mem::replace(&mut self.primary_detection_seconds, seconds) != seconds
+    }
+
+    /// Returns the longest detection time of all clusters and of the primary, so that no standby gives
+    /// up on a primary that uses a longer one.
     pub(super) fn detection_seconds(&self) -> u32 {
-        self.all_detection_seconds().max().unwrap_or(3)
+        let longest = self.all_detection_seconds().max().unwrap_or(3);
+        longest.max(self.primary_detection_seconds)
+    }
+
+    /// Returns the detection time on which this instance bases its lease as the primary.
+    pub(super) fn shortest_detection_seconds(&self) -> u32 {
+        self.all_detection_seconds().min().unwrap_or(3)
     }
 
     /// Returns the base of the timeouts for peer connections and status queries: the detection
@@ -135,8 +151,7 @@ impl PeerDirectory {
     /// Returns the timeouts of the failover protocol.
     pub(super) fn timing(&self) -> Timing {
         let milliseconds = |seconds: u32| u64::from(seconds) * 1_000;
-        let longest = self.detection_seconds();
-        let shortest = self.all_detection_seconds().min().unwrap_or(longest);
+        let (longest, shortest) = (self.detection_seconds(), self.shortest_detection_seconds());
         Timing::new(milliseconds(longest)).with_shortest_detection(milliseconds(shortest))
     }
 }
@@ -146,7 +161,7 @@ mod tests {
     use super::*;
     use domicile_api::privacy_data_store::FEATURE_LEVEL;
 
-    fn timing_with(cpu_limit: &str, feature_level: i32) -> Timing {
+    fn store_with(cpu_limit: &str, feature_level: i32) -> Arc<PrivacyDataStore> {
         let store = serde_json::json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": {},
             "spec": {
@@ -156,9 +171,26 @@ mod tests {
             },
             "status": { "instances": [{ "name": "s-2", "featureLevel": feature_level }] },
         });
+        Arc::new(serde_json::from_value(store).unwrap())
+    }
+
+    fn timing_with(cpu_limit: &str, feature_level: i32) -> Timing {
         let mut directory = PeerDirectory::default();
-        directory.replace_store(&Arc::new(serde_json::from_value(store).unwrap()));
+        directory.replace_store(&store_with(cpu_limit, feature_level));
         directory.timing()
+    }
+
+    #[test]
+    fn raised_limit_shortens_neither_an_old_pods_lease_nor_the_wait_for_it() {
+        let (mut old_pod, mut new_pod) = (PeerDirectory::default(), PeerDirectory::default());
+        old_pod.replace_store(&store_with("100m", FEATURE_LEVEL));
+        for directory in [&mut old_pod, &mut new_pod] {
+            directory.replace_store(&store_with("2", FEATURE_LEVEL));
+        }
+        assert_eq!(old_pod.timing(), Timing::new(10_000));
+        new_pod.set_primary_detection_seconds(old_pod.shortest_detection_seconds());
+        assert_eq!(new_pod.timing().detection_timeout, 10_000);
+        assert_eq!(new_pod.shortest_detection_seconds(), 3);
     }
 
     #[test]
