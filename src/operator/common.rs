@@ -8,6 +8,7 @@
 //! - `effective_policy`: computes the regions in which a resource may keep data
 //! - `envelopes`: stores signed documents in a ConfigMap
 //! - `events`: builds the event for a change of the Ready condition
+//! - `full_volumes`: describes a store's full volumes
 //! - `gauges`: encodes Prometheus gauges
 //! - `key_names`: the names of a workflow's keys in their Secrets
 //! - `keyring`: loads and creates the operator's signing keys
@@ -43,6 +44,7 @@ pub mod context;
 pub mod effective_policy;
 pub mod envelopes;
 pub mod events;
+pub mod full_volumes;
 pub mod gauges;
 pub mod key_names;
 pub mod keyring;

@@ -30,8 +30,7 @@
 //!   changes), `removal` (scale-down and deletion), `node_drains` (detection of drains),
 //!   `temporary_standby` (added for a drain), `annotations` (user requests), `switchover_target`
 //!   (the best standby to promote).
-//! - Volumes: `storage` (expansion), `volume_size` (the desired size), `lost_volumes` (re-cloning),
-//!   `full_volumes` (no free space).
+//! - Volumes: `storage` (expansion), `volume_size` (the desired size), `lost_volumes` (re-cloning).
 //! - Secrets: `app_secret` (application), `role_secrets` (other roles), `connection_variants`
 //!   (pooler and external clients), `shared_secret` (multi-cluster), `witness_secret` (the bucket
 //!   of the tie-breaking voter), `ca_rotation`.
@@ -62,7 +61,6 @@ pub mod evidence_retries;
 pub mod external;
 pub mod failover_events;
 pub mod first_primary;
-pub mod full_volumes;
 mod hardening;
 pub mod image;
 pub mod import;

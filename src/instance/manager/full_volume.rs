@@ -1,6 +1,8 @@
 //! The instance manager's handling of a full data volume: measures the space, maintains the reserve
 //! file, and informs the failover agent. [`crate::postgres::volume_space`] makes the decisions.
 
+use std::time::Instant;
+
 use tracing::{debug, info, warn};
 
 use super::Manager;
@@ -44,8 +46,11 @@ impl Manager {
         let reported_full = store
             .and_then(|store| store_view::instance_status(store, &self.context.config.instance))
             .is_some_and(|entry| entry.volume_full == Some(true));
-        let write_failed = self.context.log_events.take_failed_write() || reported_full;
-        self.space.tracker.observe(sample, write_failed);
+        let write_failed = self.context.log_events.take_failed_write()
+            || (reported_full && !self.space.tracker.has_been_full());
+        self.space
+            .tracker
+            .observe(Instant::now(), sample, write_failed);
 
         let running = self.postgres.as_ref();
         let takes_writes = running.is_some_and(|p| p.responding_since.is_some())

@@ -6,11 +6,15 @@
 //! that keeps this space from clients and from the WAL stream. It is released only while neither
 //! can use it up.
 
+use std::time::{Duration, Instant};
+
 const MIB: u64 = 1 << 20;
 /// With less than two WAL segments free, the next statement or checkpoint can fail.
 const MIN_FREE: u64 = 8 * MIB;
 /// Left free when the reserve is restored, because even a new session writes files.
 const SESSION_MARGIN: u64 = 4 * MIB;
+/// How long writes must succeed before a volume with little space no longer counts as full.
+const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
 /// How much space a volume has, from most to least.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,7 +57,7 @@ impl SpaceSample {
         (self.size / 64).clamp(16 * MIB, 256 * MIB)
     }
 
-    /// Returns the available space at which a full volume has space again. Failed statements,
+    /// Returns the available space at which a full volume recovers at once. Failed statements,
     /// vacuums and checkpoints free a little space, which must not count.
     fn ample_threshold(self) -> u64 {
         let reserve = self.complete_reserve();
@@ -65,6 +69,8 @@ impl SpaceSample {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SpaceTracker {
     is_full: bool,
+    /// When a write last failed, or was about to.
+    failed_at: Option<Instant>,
     /// A lower bound for the space that a clone needs. A failed clone removes its files, so the
     /// free space does not show that the volume is too small.
     needed_for_clone: u64,
@@ -76,14 +82,25 @@ impl SpaceTracker {
         self.is_full
     }
 
+    /// Returns whether the volume was seen to be full since it last had ample space.
+    #[must_use]
+    pub fn has_been_full(self) -> bool {
+        self.failed_at.is_some()
+    }
+
     /// Records a measurement. `write_failed` means that a write has failed for lack of space since
     /// the last one. It is ignored on a volume with ample space, because SQL can raise any error.
-    pub fn observe(&mut self, sample: SpaceSample, write_failed: bool) {
+    pub fn observe(&mut self, now: Instant, sample: SpaceSample, write_failed: bool) {
         let available = sample.available();
         if available >= sample.ample_threshold().max(self.needed_for_clone) {
             *self = Self::default();
         } else if write_failed || available < sample.complete_reserve() + MIN_FREE {
             self.is_full = true;
+            self.failed_at = Some(now);
+        } else if self.needed_for_clone == 0
+            && self.failed_at.is_none_or(|at| now >= at + RECOVERY_TIME)
+        {
+            self.is_full = false;
         }
     }
 
@@ -136,7 +153,7 @@ mod tests {
     }
 
     fn observe(tracker: &mut SpaceTracker, sample: SpaceSample, write_failed: bool) -> SpaceLevel {
-        tracker.observe(sample, write_failed);
+        tracker.observe(Instant::now(), sample, write_failed);
         tracker.level(sample)
     }
 
@@ -150,6 +167,27 @@ mod tests {
     }
 
     #[test]
+    fn recovers_with_little_space_once_no_write_has_failed_for_a_minute() {
+        let (mut tracker, start) = (SpaceTracker::default(), Instant::now());
+        let is_full = [
+            (0, true),
+            (59, false),
+            (60, true),
+            (119, false),
+            (120, false),
+        ]
+        .map(|(seconds, write_failed)| {
+            tracker.observe(
+                start + Duration::from_secs(seconds),
+                sample(30, 16),
+                write_failed,
+            );
+            tracker.is_full()
+        });
+        assert_eq!(is_full, [true, true, true, true, false]);
+    }
+
+    #[test]
     fn failed_write_counts_only_while_space_is_low() {
         let mut tracker = SpaceTracker::default();
         assert_eq!(observe(&mut tracker, sample(48, 16), true), Ample);
@@ -160,7 +198,7 @@ mod tests {
     fn reserve_is_released_only_while_no_writes_can_use_it_up() {
         let mut tracker = SpaceTracker::default();
         assert_eq!(tracker.desired_reserve(sample(100, 0), false), 16 * MIB);
-        tracker.observe(sample(0, 16), false);
+        tracker.observe(Instant::now(), sample(0, 16), false);
         assert_eq!(tracker.desired_reserve(sample(0, 16), true), 16 * MIB);
         assert_eq!(tracker.desired_reserve(sample(0, 16), false), 0);
         assert_eq!(observe(&mut tracker, sample(16, 0), false), Exhausted);

@@ -15,9 +15,9 @@ use kube::ResourceExt;
 
 use super::spec_version;
 use crate::common::context::Context;
+use crate::common::full_volumes::full_volumes_outage;
 use crate::common::references::ReferenceCaches;
 use crate::common::work_queue::{ObjectKey, Priority, WorkQueue};
-use crate::store::full_volumes::full_volumes_outage;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels};
 use domicile_rules::residency::{NodeFacts, RegionMatch, is_identified_by_labels, locate_node};
 

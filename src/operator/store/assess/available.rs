@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
+use crate::common::full_volumes::{full_instances, full_volumes_message};
 use crate::common::pods::is_pod_ready;
 use crate::store::build::{DRAIN_ADVICE, commits_need_all_instances, is_in_node_maintenance};
-use crate::store::full_volumes::{full_instances, full_volumes_message};
 use crate::store::primary::instance_name;
 use crate::store::remote_clusters;
 use domicile_api::conditions::{self, ConditionDraft, reasons};

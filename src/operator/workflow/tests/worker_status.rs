@@ -259,7 +259,7 @@ fn workflow_is_not_ready_while_a_full_volume_stops_its_ledger() {
             let status = store.status.as_mut().unwrap();
             status.instances[0].volume_full = Some(true);
             status.conditions = serde_json::from_value(json!([{
-                "type": "Available", "status": available, "reason": "R", "message": "m",
+                "type": "Available", "status": available, "reason": "VolumeFull", "message": "m",
                 "lastTransitionTime": "2026-11-22T12:00:00Z",
             }]))
             .unwrap();

@@ -3,7 +3,7 @@
 use domicile_api::{PrivacyDataStore, conditions};
 
 /// Returns the names of the instances whose volumes are full, in alphabetical order.
-pub(super) fn full_instances(store: &PrivacyDataStore) -> Vec<&str> {
+pub(crate) fn full_instances(store: &PrivacyDataStore) -> Vec<&str> {
     let local = store.status.iter().flat_map(|s| &s.instances);
     let remote = store.status.iter().flat_map(|s| &s.elsewhere);
     let mut names: Vec<&str> = local
@@ -17,7 +17,7 @@ pub(super) fn full_instances(store: &PrivacyDataStore) -> Vec<&str> {
 }
 
 /// Returns a message with a remedy if any volume is full.
-pub(super) fn full_volumes_message(store: &PrivacyDataStore) -> Option<String> {
+pub(crate) fn full_volumes_message(store: &PrivacyDataStore) -> Option<String> {
     let subject = match full_instances(store).as_slice() {
         [] => return None,
         [name] => format!("the volume of {name} is"),
@@ -29,10 +29,14 @@ pub(super) fn full_volumes_message(store: &PrivacyDataStore) -> Option<String> {
     ))
 }
 
-/// Like `full_volumes_message`, but only while the store accepts no writes.
+/// Like `full_volumes_message`, but only while they keep the store from accepting writes.
 #[must_use]
 pub fn full_volumes_outage(store: &PrivacyDataStore) -> Option<String> {
     let mut store_conditions = store.status.iter().flat_map(|s| &s.conditions);
-    store_conditions.find(|c| c.type_ == conditions::AVAILABLE && c.status == "False")?;
-    full_volumes_message(store)
+    let outage =
+        store_conditions.find(|c| c.type_ == conditions::AVAILABLE && c.status == "False")?;
+    let primary = store.status.as_ref()?.primary.as_deref();
+    let is_cause = outage.reason == conditions::reasons::VOLUME_FULL
+        || primary.is_some_and(|primary| full_instances(store).contains(&primary));
+    full_volumes_message(store).filter(|_| is_cause)
 }
