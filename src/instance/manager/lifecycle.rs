@@ -5,7 +5,7 @@
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::Context as _;
 use tracing::{info, warn};
@@ -247,8 +247,8 @@ impl Manager {
             info!(%status, "PostgreSQL exited while a failover drill had suspended this instance");
             return;
         }
-        if responding_since.is_some_and(|since| since.elapsed() >= Duration::from_secs(60)) {
-            self.retry.failed_attempts = 0;
+        if let Some(since) = responding_since {
+            self.retry.record_uptime(since.elapsed());
         }
         // An expired lease (the primary lost contact with a majority of voters) is not a PostgreSQL
         // failure, and a flapping network must not accumulate a long backoff. Wait briefly, because

@@ -8,6 +8,11 @@ use tracing::error;
 use crate::config::InstanceTiming;
 use domicile_shared::backoff::Backoff;
 
+/// The uptime after which earlier failures no longer count.
+const STABLE_UPTIME: Duration = Duration::from_secs(60);
+/// Limits the delay to eight times the base backoff.
+const MAX_DOUBLINGS_AFTER_START: u32 = 3;
+
 /// Consecutive failures and the current backoff.
 #[derive(Default)]
 pub(super) struct RetryState {
@@ -32,6 +37,17 @@ impl RetryState {
             "PostgreSQL is not running because of an error; retrying"
         );
         self.backoff = Some((reason, Instant::now() + delay));
+    }
+
+    /// Shortens the next delay, because PostgreSQL had been responding for `uptime` when it exited.
+    /// It is likely to start again, and an election may be waiting for it.
+    pub(super) fn record_uptime(&mut self, uptime: Duration) {
+        let limit = if uptime >= STABLE_UPTIME {
+            0
+        } else {
+            MAX_DOUBLINGS_AFTER_START
+        };
+        self.failed_attempts = self.failed_attempts.min(limit);
     }
 
     /// Delays the next attempt by the base backoff, without counting a failure.
@@ -96,5 +112,15 @@ mod tests {
             (retry.remaining_delay(), retry.last_failure()),
             (None, None)
         );
+    }
+
+    #[test]
+    fn server_that_keeps_being_killed_restarts_within_eight_seconds() {
+        let (mut retry, timing) = (RetryState::default(), InstanceTiming::default());
+        for _ in 0..10 {
+            retry.record_uptime(Duration::from_secs(1));
+            retry.record_failure("killed".to_owned(), &timing);
+        }
+        assert!(retry.remaining_delay().unwrap() <= Duration::from_secs(8));
     }
 }
