@@ -135,7 +135,7 @@ impl<I: VoterId> Node<I> {
         }
         match &self.local {
             _ if self.persistent.rebuild_stage == RebuildStage::Unusable => {
-                self.rebuild_from_primary()
+                self.rebuild_from_primary();
             }
             LocalState::Detached { end } => {
                 let end = *end;

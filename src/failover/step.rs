@@ -91,7 +91,7 @@ impl<I: VoterId> Node<I> {
             } => self.on_vote(now, from, term, wal, configuration),
             Message::Rejected { term, promised } => self.on_rejected(now, term, promised),
             Message::CatchUp { term, history, end } => {
-                self.on_catch_up(now, from, term, &history, end)
+                self.on_catch_up(now, from, term, &history, end);
             }
             Message::CaughtUp { term, end } => self.on_caught_up(now, &from, term, end),
             Message::Accept {

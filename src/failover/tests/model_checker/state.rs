@@ -191,7 +191,7 @@ impl State {
                     self.quorums.entry(id).or_default().push(quorum);
                 }
                 Effect::ConfirmPermission(version) => {
-                    self.step(id, Event::PermissionConfirmed(version))
+                    self.step(id, Event::PermissionConfirmed(version));
                 }
                 Effect::Promote => instance.promoting = instance.disk.configuration.clone(),
                 Effect::StopCleanly
