@@ -8,7 +8,6 @@
 
 use std::collections::BTreeSet;
 
-use super::history::{WalRelation, compare_wal};
 use super::message::{Message, WalState};
 use super::mutations::Mutation;
 use super::node::{DetachReason, Node};
@@ -56,7 +55,7 @@ impl<I: VoterId> Node<I> {
             let Some(wal) = election.votes.get(id).and_then(|b| b.wal.as_ref()) else {
                 continue;
             };
-            if compare_wal(&wal.history, wal.end, &planned) != WalRelation::Prefix {
+            if !wal.is_prefix_of(&planned) {
                 continue;
             }
             if wal.end == own_wal.end || self.has_mutation(Mutation::LaggardsAreMembers) {
@@ -98,7 +97,7 @@ impl<I: VoterId> Node<I> {
             b.term_version() >= configuration.term_version() && b.data_voters().any(|id| id == from)
         });
         let planned = self.planned_history(election.term);
-        if is_countable && compare_wal(&wal.history, wal.end, &planned) == WalRelation::Prefix {
+        if is_countable && wal.is_prefix_of(&planned) {
             self.on_caught_up(now, from, election.term, wal.end);
         }
     }

@@ -3,8 +3,8 @@
 //!
 //! The candidate needs a majority that includes a voter with every acknowledged commit. It
 //! continues from the most advanced WAL, which `wal_source` selects and obtains (rules 2 and 3 in
-//! `docs/dev/protocol.md`). A candidate collects votes
-//! only for itself. In `promotion`, the winner then proposes itself as the primary.
+//! `docs/dev/protocol.md`). A candidate collects votes only for itself. In `promotion`, the winner
+//! then proposes itself as the primary.
 //!
 //! A *configuration* is the record that the voters agree on: the primary, the voters and the
 //! synchronous standbys. To *detach* is to stop the WAL receiver. An *era* is the WAL range that
@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::history::{Era, EraHistory, WalRelation, compare_wal, held_eras, newest_eras};
+use super::history::{Era, EraHistory, held_eras, newest_eras};
 use super::message::{FailoverMilestone, Message, WalState};
 use super::mutations::Mutation;
 use super::node::{DetachReason, LocalState, Node};
@@ -395,10 +395,7 @@ impl<I: VoterId> Node<I> {
             .filter_map(|id| election.votes.get(id)?.wal.as_ref())
             // A voter with the same WAL end but different eras does not become a member, so it
             // cannot compensate for a lagging one.
-            .filter(|wal| {
-                wal.end == own_end
-                    && compare_wal(&wal.history, wal.end, &planned) == WalRelation::Prefix
-            })
+            .filter(|wal| wal.end == own_end && wal.is_prefix_of(&planned))
             .count();
         let missing: BTreeSet<I> = base
             .data_voters()

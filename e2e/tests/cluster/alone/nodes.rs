@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use domicile_benchmarks::failover::inject::TargetPod;
 use domicile_benchmarks::residency::failovers;
-use domicile_benchmarks::residency::fixture::ResidencyFixture;
+use domicile_benchmarks::residency::fixture::{REGION_LABEL, ResidencyFixture, patch_node_labels};
 use domicile_benchmarks::residency::history::StatusHistory;
 use domicile_test_support::harness::{
     DEFAULT_TIMEOUT, Harness, Instance, TestNamespace, condition, instances, wait_for,
@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{DynamicObject, EvictParams, ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::{DEFAULT_PLACEMENT, relax_failure_detection, wait_for_sql_result};
 
@@ -61,15 +61,7 @@ async fn never_places_keeps_or_promotes_instance_out_of_policy() -> Result<()> {
     scope.remove_in_background().await
 }
 
-const REGION_LABEL: &str = "topology.kubernetes.io/region";
 const VERIFIED_REGION_LABEL: &str = "node-restriction.kubernetes.io/domicile-region";
-
-async fn patch_node_labels(harness: &Harness, node: &str, labels: &Value) -> Result<()> {
-    let nodes: Api<Node> = Api::all(harness.client());
-    let patch = Patch::Merge(json!({ "metadata": { "labels": labels } }));
-    nodes.patch(node, &PatchParams::default(), &patch).await?;
-    Ok(())
-}
 
 const EAST_NODES: [&str; 2] = ["e1", "e2"];
 
