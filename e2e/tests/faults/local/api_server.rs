@@ -56,6 +56,7 @@ impl ApiServer {
         let config_maps = format!("/api/v1/{namespace}/configmaps/{{name}}");
         let router = Router::new()
             .route(&stores, get(list_or_watch_store))
+            .route(&format!("{stores}/{STORE}"), get(get_store))
             .route(&format!("{stores}/{STORE}/status"), patch(apply_status))
             .route(&slices, get(get_object).put(replace_object))
             .route(&config_maps, get(get_object).put(replace_object))
@@ -91,6 +92,10 @@ impl ApiServer {
 fn next_version(current: Option<&str>) -> String {
     let current = current.and_then(|version| version.parse::<u64>().ok());
     (current.unwrap_or(0) + 1).to_string()
+}
+
+async fn get_store(State(api): State<ApiServer>) -> Json<PrivacyDataStore> {
+    Json(api.store())
 }
 
 async fn list_or_watch_store(State(api): State<ApiServer>, RawQuery(query): RawQuery) -> Response {
