@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::postgres::SimId;
 use super::world::{InstanceSlot, WITNESS_SLOT, World};
 use crate::node::DetachReason;
-use crate::{Configuration, ElectionObstacle, Node, VoterId};
+use crate::{Configuration, ElectionObstacle, Millis, Node, VoterId};
 
 impl World {
     /// Ends all faults, but cuts some instances off until [`World::repair`], and may change the
@@ -58,6 +58,13 @@ impl World {
         let with_wal = self.connected_slots().filter(|slot| slot.has_valid_wal());
         let with_wal = with_wal.map(|slot| slot.id).collect();
         config.election_obstacle(&connected, &with_wal, &self.desired.may_be_primary)
+    }
+
+    /// Returns whether the primary has removed a needed voter before it could notice the losses at
+    /// `lost_at`. The result is the same as if they had happened just after the removal.
+    pub fn is_majority_removed(&self, lost_at: Millis) -> bool {
+        self.now <= lost_at + self.timing.lease_duration
+            && self.election_obstacle() == Some(ElectionObstacle::NoMajority)
     }
 
     /// Returns why the connected instances do not serve yet. `commits` is the number of commits that

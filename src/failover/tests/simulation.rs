@@ -125,9 +125,13 @@ pub fn run_faults_and_recover(world: &mut World, fault_duration: u64) -> Option<
     let (end, wipes) = (world.now + fault_duration, world.plan.wipes_left);
     while world.run_next_event(end) {}
     world.stabilize();
-    let commits = world.oracle.acknowledged.len();
+    let (commits, lost_at) = (world.oracle.acknowledged.len(), world.now);
+    let outage = |w: &World| {
+        w.outage_reason(commits)
+            .filter(|_| !w.is_majority_removed(lost_at))
+    };
     if world.election_obstacle().is_none()
-        && let Some(failure) = run_until_recovered(world, "liveness", |w| w.outage_reason(commits))
+        && let Some(failure) = run_until_recovered(world, "liveness", outage)
     {
         return Some(failure);
     }
