@@ -2705,6 +2705,82 @@ spec:
                         Whether commits are blocked until a missing synchronous standby returns.
                         Reported by the primary only.
                       type: boolean
+                    configuration:
+                      description: >-
+                        Latest failover configuration that the instance has received, because a primary
+                        that steps down withdraws `status.configuration`. Reported by the instance, and
+                        only with `noPrimary` or while it shuts down.
+                      properties:
+                        acks:
+                          default: 0
+                          description: >-
+                            Number of `syncMembers` that must flush a commit before it is acknowledged. If
+                            fewer are available, commits block.
+                          format: int32
+                          minimum: 0
+                          type: integer
+                        mayBePrimary:
+                          description: >-
+                            Voters that can be promoted because the residency policy permits a primary in
+                            their region.
+                          items:
+                            maxLength: 128
+                            minLength: 1
+                            type: string
+                          maxItems: 32
+                          type: array
+                          x-kubernetes-list-type: set
+                        primary:
+                          description: >-
+                            The primary in this election term, as its instance name and volume ID, for
+                            example `consumers-2/k3x9`.
+                          maxLength: 128
+                          type: string
+                        syncMembers:
+                          description: Voters that count toward the synchronous replication quorum.
+                          items:
+                            maxLength: 128
+                            minLength: 1
+                            type: string
+                          maxItems: 32
+                          type: array
+                          x-kubernetes-list-type: set
+                        term:
+                          description: >-
+                            Election term in which this configuration was agreed. The term is a number that
+                            increases with every election, and each term has at most one primary.
+                          format: int64
+                          minimum: 0
+                          type: integer
+                        version:
+                          default: 0
+                          description: >-
+                            Version of this configuration. It increases each time that the configuration
+                            changes within one election term, for example when a voter is added.
+                          format: int64
+                          minimum: 0
+                          type: integer
+                        voters:
+                          description: >-
+                            Members that vote in failover elections, including the witness. An instance is
+                            listed as `INSTANCE/VOLUME-ID`, for example `consumers-2/k3x9`.
+                          items:
+                            maxLength: 128
+                            minLength: 1
+                            type: string
+                          maxItems: 32
+                          type: array
+                          x-kubernetes-list-type: set
+                        witness:
+                          description: >-
+                            The witness, a voter that holds no data. Unset if the configuration has no
+                            witness.
+                          maxLength: 128
+                          type: string
+                      required:
+                      - term
+                      type: object
+                      x-kubernetes-map-type: atomic
                     declared:
                       description: >-
                         Fingerprint of the declared databases, roles and extensions, as the primary

@@ -51,10 +51,10 @@ pub enum CommitStatus {
 }
 
 /// Converts the quorum configuration in a store's status to the failover protocol's type. Returns
-/// `None` if the store has no primary yet.
+/// `None` if the store has never had a primary.
 #[must_use]
 pub fn quorum_configuration(store: &PrivacyDataStore) -> Option<Configuration<Voter>> {
-    let config = store.status.as_ref()?.configuration.as_ref()?;
+    let config = store.status.as_ref()?.newest_configuration()?;
     let set = |names: &[String]| names.iter().cloned().collect::<BTreeSet<_>>();
     Some(Configuration {
         term: config.term.unsigned_abs(),
@@ -74,6 +74,13 @@ pub fn quorum_configuration(store: &PrivacyDataStore) -> Option<Configuration<Vo
     })
 }
 
+/// Returns whether the voter's instance has a different volume, which makes it a different voter.
+#[must_use]
+pub fn has_lost_volume(voter: &Voter, entry: &InstanceStatus) -> bool {
+    let id = entry.id.as_ref();
+    id.is_some_and(|id| *voter != format!("{}/{id}", entry.name))
+}
+
 /// Returns the voters that are ready and not fenced by the `domicile.dev/fence` annotation. The
 /// witness is assumed to be healthy.
 ///
@@ -90,16 +97,11 @@ pub fn healthy_voters(
         let Some(entry) = instances.iter().find(|i| i.name == name) else {
             return false;
         };
-        // The same instance with a different volume is a different voter.
-        let same_volume = entry
-            .id
-            .as_ref()
-            .is_none_or(|id| *voter == format!("{name}/{id}"));
         let is_running = matches!(
             entry.role,
             Some(InstanceRole::Starting | InstanceRole::Standby | InstanceRole::Primary)
         );
-        same_volume
+        !has_lost_volume(voter, entry)
             && entry.fenced != Some(true)
             && (entry.ready == Some(true) || (!serving && is_running))
     };
@@ -124,11 +126,7 @@ pub fn predict_failure(
     let primary = &configuration.primary;
     let primary_survives = survivors.contains(primary);
     let sync_survivors = configuration.sync.members.intersection(&survivors).count();
-    let has_sync_quorum = configuration
-        .sync
-        .read_quorum()
-        .is_some_and(|q| sync_survivors >= q);
-    let may_lose_commits = !primary_survives && !has_sync_quorum;
+    let may_lose_commits = !configuration.has_every_commit(&survivors);
     if !configuration.is_majority(&survivors) {
         let reason =
             format!("only {count} of {voters} voters would remain, which is not a majority");
@@ -152,7 +150,7 @@ pub fn predict_failure(
     if primary_survives {
         return FailureForecast::PrimarySurvives(commits(instances.len().saturating_sub(1)));
     }
-    if !has_sync_quorum {
+    if may_lose_commits {
         let reason = match configuration.sync.read_quorum() {
             None => "only the primary is guaranteed to have every acknowledged commit".to_owned(),
             Some(needed) => format!(

@@ -5,6 +5,7 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::AgreedConfiguration;
 use crate::schema::date_time_schema;
 
 /// Status of one PostgreSQL instance. The operator sets its placement, and the instance reports its own state.
@@ -96,6 +97,12 @@ pub struct InstanceStatus {
     /// Whether the instance has no contact with a primary and is not the primary itself. Reported by the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_primary: Option<bool>,
+
+    /// Latest failover configuration that the instance has received, because a primary that steps down withdraws `status.configuration`.
+    /// Reported by the instance, and only with `noPrimary` or while it shuts down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(merge_strategy = MapMerge::Atomic)]
+    pub configuration: Option<AgreedConfiguration>,
 
     /// Whether the instance's WAL does not count in the election, because a rewind or clone from the last primary is unfinished. Reported
     /// by the instance, and only with `noPrimary`.

@@ -176,6 +176,17 @@ pub enum ImageRefusal {
     FromImageNotOlder,
 }
 
+impl PrivacyDataStoreStatus {
+    /// Returns the newest failover configuration in the status, which is also known while there is no primary.
+    #[must_use]
+    pub fn newest_configuration(&self) -> Option<&AgreedConfiguration> {
+        let reported = self.instances.iter().flat_map(|i| &i.configuration);
+        reported
+            .chain(&self.configuration)
+            .max_by_key(|c| (c.term, c.version))
+    }
+}
+
 /// Quorum configuration that the instances have agreed on: voters, synchronous standbys and candidates for primary. A voter is identified
 /// by its instance and its volume, as in `consumers-2/k3x9`, so an instance on a new volume is a new voter.
 ///

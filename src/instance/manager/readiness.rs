@@ -136,6 +136,7 @@ pub fn can_defer_update(current: &InstanceStatus, updated: &InstanceStatus) -> b
         commits_wait: None,
         term: None,
         no_primary: None,
+        configuration: None,
         rebuilding: None,
         recovering: None,
         drills: Vec::new(),

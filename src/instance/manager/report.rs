@@ -301,6 +301,7 @@ impl Manager {
 
     /// Publishes the final status, in which the instance is no longer ready.
     pub(super) fn report_stopping(&self) {
+        let configuration = self.channels.agent.view.borrow().configuration.clone();
         self.channels.desired_status.send_if_modified(|current| {
             let Some(patch) = current else { return false };
             patch.entry.role = Some(InstanceRole::Starting);
@@ -308,6 +309,7 @@ impl Manager {
             patch.entry.durable = patch.entry.durable.map(|_| false);
             patch.entry.commits_wait = None;
             patch.entry.recovering = None;
+            patch.entry.configuration = configuration.as_ref().map(agreed_configuration);
             patch.entry.message = Some("shutting down".to_owned());
             patch.configuration = None;
             patch.failover = None;
@@ -455,6 +457,11 @@ impl Manager {
                 .as_ref()
                 .map(|c| c.voters.contains(&view.me)),
             no_primary: view.primary.is_none().then_some(true),
+            configuration: view
+                .configuration
+                .as_ref()
+                .filter(|_| view.primary.is_none())
+                .map(agreed_configuration),
             rebuilding: (view.primary.is_none() && view.lacks_wal).then_some(true),
             fenced: view.fenced.then_some(true),
             logical_slots: self.slot_sync.local.logical(),

@@ -462,7 +462,7 @@ fn pod_spec(
 /// after its removal from the spec, because they may need its vote to agree on the removal.
 #[must_use]
 pub fn needs_witness_bucket(store: &PrivacyDataStore) -> bool {
-    let configuration = store.status.as_ref().and_then(|s| s.configuration.as_ref());
+    let configuration = store.status.as_ref().and_then(|s| s.newest_configuration());
     store.spec.witness.is_some()
         || configuration.is_some_and(AgreedConfiguration::has_witness_in_bucket)
 }

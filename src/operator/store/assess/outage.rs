@@ -11,7 +11,7 @@ use kube::ResourceExt;
 
 use super::AssessmentInput;
 use super::available::available_condition;
-use crate::common::pods::{container_error, is_pod_ready, unschedulable_reason};
+use crate::common::pods::{is_pod_ready, startup_error};
 use crate::store::instances::Instance;
 use crate::store::recorded_status::instance_status;
 use crate::store::remote_clusters;
@@ -20,7 +20,7 @@ use domicile_api::conditions::{AVAILABLE, reasons};
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 use domicile_failover::{Configuration, ElectionObstacle};
 use domicile_rules::residency::NodeFacts;
-use domicile_rules::whatif::{Voter, instance_name, quorum_configuration};
+use domicile_rules::whatif::{Voter, has_lost_volume, instance_name, quorum_configuration};
 
 /// How long an outage lasts before it is reported. A failover or a restart ends sooner.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
@@ -164,11 +164,7 @@ fn absence(
     else {
         return Some("has been removed");
     };
-    if entry
-        .id
-        .as_ref()
-        .is_some_and(|id| *voter != format!("{name}/{id}"))
-    {
+    if has_lost_volume(voter, entry) {
         return Some("has lost its volume");
     }
     local_absence(input, instance, entry).or_else(|| {
@@ -193,10 +189,7 @@ fn local_absence(
     let is_lost_node = |n: &NodeFacts| {
         Some(&n.name) == node && !n.usable && !input.topology.draining_nodes.contains(&n.name)
     };
-    if !is_running(instance) && !is_pod_starting(input, instance)
-        || unschedulable_reason(pod).is_some()
-        || pod.status.as_ref().and_then(container_error).is_some()
-    {
+    if !is_running(instance) && !is_pod_starting(input, instance) || startup_error(pod).is_some() {
         Some("cannot start")
     } else if !is_pod_ready(Some(pod)) && input.topology.nodes.iter().any(is_lost_node) {
         Some("is on a node that is not ready or is tainted")

@@ -67,6 +67,21 @@ fn names_the_voters_that_a_majority_lacks() {
 }
 
 #[test]
+fn uses_the_instances_configuration_after_the_primary_has_withdrawn_its_own() {
+    let mut world = store_with(&[2, 3], |n, entry| {
+        if n == 1 {
+            report_no_primary(entry);
+        }
+    });
+    world.update_store(|store| {
+        let status = store.status.as_mut().unwrap();
+        status.instances[0].configuration = status.configuration.take();
+    });
+    let expected = "consumers-2 is unreachable; consumers-3 is unreachable";
+    assert_stalled(world, reasons::NO_PRIMARY, expected);
+}
+
+#[test]
 fn names_the_instances_that_have_the_commits() {
     let world = store_with(&[2, 3], |n, entry| {
         if n != 1 {
