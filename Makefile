@@ -88,7 +88,7 @@ bench-desk: setup ## Measure web console page latency and availability during a 
 bench-drill: setup ## Check that failover drills agree with the benchmarks and clean up (RUNS=n, CASES=…, REQUESTS=n, SEED=n, FRESH=1)
 	@scripts/bench drill
 
-bench-failover: setup ## Measure failover downtime and data loss; resumes an interrupted run (RUNS=n, CASES=…, LATENCY="0 40", FRESH=1)
+bench-failover: setup ## Measure failover downtime and data loss; resumes an interrupted run (RUNS=n, CASES=…, LATENCY="0 40", FRESH=1, BASELINE=commit)
 	@scripts/bench failover
 
 bench-idle: setup ## Measure the resource usage of an idle instance manager (RUNS=n)
