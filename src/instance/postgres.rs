@@ -24,7 +24,7 @@
 //! - `data_directory`: inspects PGDATA
 //! - `wal`: reads WAL positions and timeline histories
 //! - `jobs`: runs `initdb`, clones the primary and validates parameters
-//! - `rewind`: runs `pg_rewind`
+//! - `rewind`: runs `pg_rewind`, and `rewind_wal` completes the WAL that its result needs
 //!
 //! # Configuration
 //! - `settings`: renders `postgresql.conf`
@@ -60,6 +60,7 @@ pub mod process_tree;
 pub mod procfs;
 pub mod reaper;
 pub mod rewind;
+mod rewind_wal;
 pub mod roles;
 mod scram;
 pub mod server_status;

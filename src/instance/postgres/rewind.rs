@@ -22,14 +22,9 @@
 //!   directory that crashed before its own checkpoint is re-cloned.
 //! - A standby's control file can lag behind its timeline in every version. This module has it
 //!   updated, and gives up if that does not help.
-//! - The result is consistent only with the primary's WAL up to the end of the rewind, but it
-//!   copies only the WAL that existed at the start. Standbys start without an upstream, so this
-//!   module fetches the rest.
-//! - Up to PostgreSQL 16, it removes WAL segments that the primary no longer has, including those
-//!   in which replay must begin. This module preserves them outside PGDATA and restores them.
+//! - It does not leave all the WAL that its result needs. `rewind_wal` completes it.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
@@ -41,6 +36,7 @@ use super::conninfo::{self, DATABASE, Upstream};
 use super::data_directory;
 use super::jobs::{self, CloneSource, JobContext};
 use super::peer_session::{PeerSession, QUERY_TIMEOUT};
+use super::rewind_wal::{Lineage, PreservedWal};
 use super::stat_statements;
 use super::volume::{self, RewindState};
 use super::wal;
@@ -122,7 +118,7 @@ async fn try_rewind(
     let pg_wal = data_dir.join("pg_wal");
     let segment_size = wal::segment_size(&pg_wal).context("pg_wal contains no WAL segment")?;
     let start_lsn = primary.flush_lsn().await?;
-    let preserved_dir = preserve_wal(&context.volume_root, &pg_wal)?;
+    let preserved = PreservedWal::create(&context.volume_root, &pg_wal, segment_size)?;
 
     certificate.install_client(&context.run_dir)?;
     let downstream = jobs::downstream(context, source, APPLICATION_NAME_SUFFIX);
@@ -165,26 +161,19 @@ async fn try_rewind(
     let (timeline, end_lsn) =
         binaries::min_recovery_point(&context.binaries, data_dir, &context.children).await?;
     primary.wait_for_flush(end_lsn).await?;
-    for segment_start in segment_starts(start_lsn, end_lsn, segment_size) {
-        primary
-            .fetch_segment(&pg_wal, timeline, segment_start, segment_size)
-            .await?;
-    }
-    let (replay_timeline, replay_start) = parse_backup_label(&String::from_utf8_lossy(&label))
+    let replay_start = parse_backup_label(&String::from_utf8_lossy(&label))
         .context("failed to parse backup_label")?;
-    let missing = missing_segments(
-        &pg_wal,
-        segment_starts(replay_start, end_lsn, segment_size),
-        segment_size,
-    )?;
-    restore_segments(
-        &pg_wal,
-        &preserved_dir,
-        replay_timeline,
+    let local = Lineage {
+        ancestors: switch_points,
+        timeline: local_timeline,
+    };
+    let upstream = Lineage {
+        ancestors: wal::read_history(&pg_wal, timeline).unwrap_or_default(),
         timeline,
-        &missing,
-        segment_size,
-    )?;
+    };
+    for name in preserved.restore(&local, &upstream, replay_start..end_lsn, start_lsn)? {
+        primary.fetch_segment(&pg_wal, &name, segment_size).await?;
+    }
     files::replace_durably(&data_dir.join("standby.signal"), b"", 0o600)?;
     files::sync_parent(&pg_wal.join("any"))?;
     volume::write_state(
@@ -195,7 +184,6 @@ async fn try_rewind(
     info!(
         from = format_lsn(replay_start),
         to = format_lsn(end_lsn),
-        kept = missing.len(),
         "rewound the data directory; PostgreSQL will replay WAL from the last common checkpoint"
     );
     Ok(())
@@ -277,16 +265,9 @@ impl PeerSession {
         Ok(())
     }
 
-    /// Downloads the WAL segment that starts at `segment_start` into `dir`.
-    async fn fetch_segment(
-        &self,
-        dir: &Path,
-        timeline: u32,
-        segment_start: Lsn,
-        segment_size: u64,
-    ) -> anyhow::Result<()> {
-        let name = wal::segment_name(timeline, segment_start, segment_size);
-        let path = dir.join(&name);
+    /// Downloads a WAL segment into `dir`.
+    async fn fetch_segment(&self, dir: &Path, name: &str, segment_size: u64) -> anyhow::Result<()> {
+        let path = dir.join(name);
         // The file may be a hard link to a preserved segment.
         let _ = std::fs::remove_file(&path);
         let exists = self.download(&format!("pg_wal/{name}"), &path).await?;
@@ -347,101 +328,23 @@ fn check_standby_source(
     Ok(())
 }
 
-/// Returns the start LSNs of the WAL segments that cover `start..end`.
-fn segment_starts(start: Lsn, end: Lsn, segment_size: u64) -> impl Iterator<Item = Lsn> {
-    (start - start % segment_size..end).step_by(usize::try_from(segment_size).unwrap_or(usize::MAX))
-}
-
-/// Hard-links the WAL segments into a directory next to PGDATA, where `pg_rewind` does not remove
-/// them.
-fn preserve_wal(root: &Path, pg_wal: &Path) -> anyhow::Result<PathBuf> {
-    let preserved_dir = root.join(volume::STAGING_DIR);
-    tls::create_private_dir(&preserved_dir)?;
-    for entry in std::fs::read_dir(pg_wal)?.flatten() {
-        if entry.file_name().len() == 24 {
-            std::fs::hard_link(entry.path(), preserved_dir.join(entry.file_name()))?;
-        }
-    }
-    Ok(preserved_dir)
-}
-
-/// Returns the segments that have no file in `pg_wal` on any timeline.
-fn missing_segments(
-    pg_wal: &Path,
-    segments: impl Iterator<Item = Lsn>,
-    segment_size: u64,
-) -> anyhow::Result<Vec<Lsn>> {
-    let present: BTreeSet<String> = std::fs::read_dir(pg_wal)?
-        .flatten()
-        .filter_map(|e| Some(e.file_name().to_str()?.get(8..)?.to_owned()))
-        .collect();
-    let is_present = |segment_start: &Lsn| {
-        wal::segment_name(0, *segment_start, segment_size)
-            .get(8..)
-            .is_some_and(|n| present.contains(n))
-    };
-    Ok(segments
-        .filter(|segment_start| !is_present(segment_start))
-        .collect())
-}
-
-/// Restores the `missing` segments of `timeline` from `preserved_dir`, provided that they belong to
-/// the history of `target_timeline`.
-fn restore_segments(
-    pg_wal: &Path,
-    preserved_dir: &Path,
-    timeline: u32,
-    target_timeline: u32,
-    missing: &[Lsn],
-    segment_size: u64,
-) -> anyhow::Result<()> {
-    let Some(last) = missing.last() else {
-        return Ok(());
-    };
-    let history = wal::read_history(pg_wal, target_timeline).unwrap_or_default();
-    let switch_lsn = history
-        .iter()
-        .find(|(t, _)| *t == timeline)
-        .map(|(_, lsn)| *lsn);
-    // WAL after the switch point belongs to the diverged history, regardless of its file name.
-    ensure!(
-        switch_lsn.is_some_and(|switch_lsn| last + segment_size <= switch_lsn),
-        "the primary no longer has the WAL that the rewind needs"
-    );
-    for lsn in missing {
-        let name = wal::segment_name(timeline, *lsn, segment_size);
-        let is_complete =
-            std::fs::metadata(preserved_dir.join(&name)).is_ok_and(|m| m.len() == segment_size);
-        // `pg_rewind` may have truncated the file, if the primary still had it at that time.
-        ensure!(is_complete, "WAL segment {name} is missing");
-        std::fs::rename(preserved_dir.join(&name), pg_wal.join(&name))?;
-    }
-    Ok(())
-}
-
-/// Returns the timeline and LSN at which replay starts, from the contents of `backup_label`.
-fn parse_backup_label(label: &str) -> Option<(u32, Lsn)> {
+/// Returns the LSN at which replay starts, from the contents of `backup_label`.
+fn parse_backup_label(label: &str) -> Option<Lsn> {
     let line = label
         .lines()
         .find_map(|l| l.strip_prefix("START WAL LOCATION: "))?;
-    let (lsn, file) = line.split_once(" (file ")?;
-    Some((
-        u32::from_str_radix(file.get(..8)?, 16).ok()?,
-        parse_lsn(lsn)?,
-    ))
+    parse_lsn(line.split_once(" (file ")?.0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const SEGMENT_SIZE: u64 = 4 << 20;
-
     #[test]
     fn parses_replay_start_from_backup_label() {
         let label = "START WAL LOCATION: 1/3000028 (file 000000020000000100000003)\n\
             CHECKPOINT LOCATION: 1/3000060\nBACKUP METHOD: pg_rewind\nBACKUP FROM: standby\n";
-        assert_eq!(parse_backup_label(label), Some((2, 0x1_0300_0028)));
+        assert_eq!(parse_backup_label(label), Some(0x1_0300_0028));
         assert_eq!(parse_backup_label("START WAL LOCATION: x"), None);
     }
 
@@ -516,86 +419,5 @@ mod tests {
         assert!(!is_usable(2, &[(1, 100)]));
         assert!(is_usable(3, &[(1, 100), (2, 200), (3, 300)]));
         assert!(!is_usable(3, &[(1, 100), (2, 200), (3, 308)]));
-    }
-
-    #[test]
-    fn lists_segments_that_cover_lsn_range() {
-        let starts = |start, end| segment_starts(start, end, SEGMENT_SIZE).collect::<Vec<_>>();
-        assert_eq!(starts(5, 6), [0]);
-        assert_eq!(
-            starts(SEGMENT_SIZE - 1, SEGMENT_SIZE),
-            [0],
-            "the end LSN is exclusive"
-        );
-        assert_eq!(
-            starts(SEGMENT_SIZE, 2 * SEGMENT_SIZE + 1),
-            [SEGMENT_SIZE, 2 * SEGMENT_SIZE]
-        );
-    }
-
-    #[test]
-    fn restores_only_segments_in_primary_history() {
-        let dir = tempfile::tempdir().unwrap();
-        let pg_wal = dir.path().join("pg_wal");
-        std::fs::create_dir(&pg_wal).unwrap();
-        let name =
-            |timeline, number| wal::segment_name(timeline, number * SEGMENT_SIZE, SEGMENT_SIZE);
-        for number in 1..=5 {
-            let file = std::fs::File::create(pg_wal.join(name(1, number))).unwrap();
-            file.set_len(SEGMENT_SIZE).unwrap();
-        }
-        let preserved_dir = preserve_wal(dir.path(), &pg_wal).unwrap();
-        // The timelines diverge in segment 4, which is the only segment of the old timeline that
-        // the primary has.
-        for number in 1..=5 {
-            std::fs::remove_file(pg_wal.join(name(1, number))).unwrap();
-        }
-        for path in [name(1, 4), name(2, 4), name(2, 5)] {
-            std::fs::write(pg_wal.join(path), "theirs").unwrap();
-        }
-        let switch_lsn = format_lsn(4 * SEGMENT_SIZE + 7);
-        std::fs::write(
-            pg_wal.join("00000002.history"),
-            format!("1\t{switch_lsn}\tno\n"),
-        )
-        .unwrap();
-
-        let missing_between = |from: u64, to: u64| {
-            missing_segments(
-                &pg_wal,
-                segment_starts(from * SEGMENT_SIZE, to * SEGMENT_SIZE, SEGMENT_SIZE),
-                SEGMENT_SIZE,
-            )
-            .unwrap()
-        };
-        assert_eq!(missing_between(2, 6), [2 * SEGMENT_SIZE, 3 * SEGMENT_SIZE]);
-        restore_segments(
-            &pg_wal,
-            &preserved_dir,
-            1,
-            2,
-            &missing_between(2, 6),
-            SEGMENT_SIZE,
-        )
-        .unwrap();
-        assert_eq!(missing_between(2, 6), [0; 0]);
-        assert!(!pg_wal.join(name(1, 1)).exists(), "segment 1 is not needed");
-        // The primary has also lost the WAL after the point of divergence.
-        std::fs::remove_file(pg_wal.join(name(2, 5))).unwrap();
-        let result = restore_segments(
-            &pg_wal,
-            &preserved_dir,
-            1,
-            2,
-            &missing_between(2, 6),
-            SEGMENT_SIZE,
-        );
-        assert!(
-            result
-                .unwrap_err()
-                .to_string()
-                .contains("no longer has the WAL")
-        );
-        assert!(!pg_wal.join(name(1, 5)).exists());
     }
 }

@@ -85,6 +85,31 @@ async fn diverged_instance_takes_over_after_two_failovers() {
     .await;
 }
 
+/// A recent clone lacks that WAL too. `pg_rewind` succeeds, but its result cannot become consistent.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn diverged_instance_rejoins_primary_that_lacks_wal_since_the_failover() {
+    with_timeout(async {
+        let (fixture, mut nodes) = fail_over_with_diverged_wal().await;
+        let primary = node_at(&nodes, SUCCESSOR);
+        let segment = primary
+            .sql("SELECT pg_walfile_name(pg_switch_wal())")
+            .await
+            .unwrap();
+        primary.app_sql("INSERT INTO t VALUES (2)").await.unwrap();
+        primary.sql("CHECKPOINT").await.unwrap();
+        std::fs::remove_file(primary.config.volume.join("data/pg_wal").join(segment)).unwrap();
+
+        nodes[FIRST] = Some(fixture.start(instance_number(FIRST)));
+        assert_eq!(wait_for_rejoin(&fixture, &nodes, FIRST).await, SUCCESSOR);
+        let rows = node_at(&nodes, FIRST)
+            .app_sql("SELECT v FROM t ORDER BY v")
+            .await;
+        assert_eq!(rows.as_deref(), Ok("1\n2"));
+        kill_all(nodes.into_iter().flatten()).await;
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: two failovers and a clone"]
 async fn instance_without_data_is_cloned_from_a_standby_and_takes_over() {
