@@ -7,7 +7,7 @@
 //! - `context`: the Kubernetes client, shared caches and API call timeout
 //! - `effective_policy`: computes the regions in which a resource may keep data
 //! - `envelopes`: stores signed documents in a ConfigMap
-//! - `events`: builds the event for a change of the Ready condition
+//! - `events`: publishes events, and builds the one for a change of the Ready condition
 //! - `full_volumes`: describes a store's full volumes
 //! - `gauges`: encodes Prometheus gauges
 //! - `key_names`: the names of a workflow's keys in their Secrets

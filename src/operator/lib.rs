@@ -29,7 +29,7 @@ pub mod workflow;
 
 use anyhow::Context as _;
 use jiff::SignedDuration;
-use kube::runtime::events::{Recorder, Reporter};
+use kube::runtime::events::Reporter;
 use kube::{Client, Config};
 use prometheus_client::collector::Collector;
 use std::net::SocketAddr;
@@ -37,6 +37,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
+use crate::common::events::Recorder;
 use backup::location::LocationController;
 use backup::metrics::BackupMetrics;
 use backup::store::BackupController;

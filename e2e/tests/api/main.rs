@@ -13,6 +13,7 @@ mod drill_command;
 mod drill_shadow_workflow;
 mod drill_simulators;
 mod drills;
+mod events;
 mod fixture;
 mod manual;
 mod namespaces;

@@ -9,6 +9,7 @@ use domicile::cli::attest::{self, VerifyArgs};
 use domicile::cli::drill_report::{self, DrillReportArgs};
 use domicile::operator::common::context::Context;
 use domicile::operator::common::envelopes::StoredEnvelopes;
+use domicile::operator::common::events::Recorder;
 use domicile::operator::common::metrics::Metrics;
 use domicile::operator::common::settings::Settings;
 use domicile::operator::drills::reports::{is_refused, save_report};
@@ -16,7 +17,7 @@ use domicile::rules::drill::reports::{ReportFile, VerifiedReport, verify_reports
 use domicile::rules::residency::attestation::chain::TrustAnchors;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use kube::api::{DeleteParams, ListParams};
-use kube::runtime::events::{Recorder, Reporter};
+use kube::runtime::events::Reporter;
 use kube::runtime::reflector;
 use kube::{Api, ResourceExt};
 use serde_json::json;

@@ -4,7 +4,6 @@
 //! Every call that the operator makes to the API server goes through [`call_api`].
 
 use k8s_openapi::api::core::v1::Node;
-use kube::runtime::events::Recorder;
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::watcher;
 use kube::{Client, ResourceExt};
@@ -16,6 +15,7 @@ use tokio::sync::Semaphore;
 use tracing::field::Empty;
 use tracing::{Span, error_span};
 
+use super::events::Recorder;
 use super::metrics::Metrics;
 use super::node_list::{NodeList, NodeListCache};
 use super::object_cache::ObjectCache;

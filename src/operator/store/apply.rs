@@ -361,8 +361,7 @@ impl StepExecutor<'_> {
         }
     }
 
-    /// Creates an event of its own. The recorder would merge it with an earlier event that has the
-    /// same reason, and drop the note.
+    /// Creates an event with the given metadata, which the recorder would choose itself.
     async fn create_event(
         &self,
         metadata: Value,

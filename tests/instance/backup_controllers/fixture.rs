@@ -14,6 +14,7 @@ use domicile::backup::layout::{
 use domicile::operator::backup::location::{self, LocationController};
 use domicile::operator::backup::store::{self, BackupController};
 use domicile::operator::common::context::Context;
+use domicile::operator::common::events::Recorder;
 use domicile::operator::common::metrics::Metrics;
 use domicile::operator::common::references::ReferenceCaches;
 use domicile::operator::common::settings::Settings;
@@ -24,7 +25,7 @@ use domicile::shared::encryption::{KeyPair, Keyring};
 use jiff::Timestamp;
 use kube::Client;
 use kube::client::Body;
-use kube::runtime::events::{Recorder, Reporter};
+use kube::runtime::events::Reporter;
 use kube::runtime::reflector;
 use kube::runtime::watcher::Event;
 use serde_json::{Value, json};

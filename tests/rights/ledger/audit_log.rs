@@ -11,6 +11,7 @@ use domicile::api::names::rights::{Role, database};
 use domicile::api::{Region, RightsWorkflow};
 use domicile::ledger::audit_log::log_restore;
 use domicile::operator::common::context::Context;
+use domicile::operator::common::events::Recorder;
 use domicile::operator::common::metrics::Metrics;
 use domicile::operator::common::settings::Settings;
 use domicile::operator::workflow::audit_log::sign_head;
@@ -20,7 +21,7 @@ use domicile::rules::audit_log::export::{ExportEntry, ExportHeader, ExportTraile
 use domicile::rules::audit_log::verify::{AuditLogVerifier, VerifiedAuditLog};
 use domicile::rules::residency::attestation::chain::{ChainError, TrustAnchors};
 use jiff::Timestamp;
-use kube::runtime::events::{Recorder, Reporter};
+use kube::runtime::events::Reporter;
 use kube::runtime::reflector;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};

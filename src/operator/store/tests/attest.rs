@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 use kube::Client;
 use kube::client::Body;
-use kube::runtime::events::{Recorder, Reporter};
+use kube::runtime::events::Reporter;
 use kube::runtime::reflector;
 use serde_json::{Value, json};
 
@@ -21,6 +21,7 @@ use super::super::observed_state::ObservedState;
 use super::world::{World, node, sample_world, settings, store};
 use crate::common::context::Context;
 use crate::common::envelopes::StoredEnvelopes;
+use crate::common::events::Recorder;
 use crate::common::metrics::Metrics;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_rules::residency::attestation::chain::{

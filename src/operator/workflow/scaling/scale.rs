@@ -9,13 +9,14 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{ListParams, Patch, PatchParams};
-use kube::runtime::events::{Event, EventType, Recorder};
+use kube::runtime::events::{Event, EventType};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde_json::json;
 
 use super::pools::{self, ObservedPool};
 use super::reasons;
 use crate::common::context::{call_api, format_error};
+use crate::common::events::Recorder;
 use crate::common::metadata::WORKER;
 use crate::common::owned_objects::{is_conflict, is_forbidden, is_not_found, truncate_note};
 use domicile_api::conditions::event_reasons;
@@ -145,8 +146,7 @@ fn record_scale_event(recorder: &Recorder, request: &ScaleRequest<'_>, before: u
         type_: EventType::Normal,
         reason: event_reasons::SCALED.to_owned(),
         note: Some(truncate_note(&note)),
-        // Include the counts, because the recorder merges events that differ only in their note.
-        action: format!("Scale-{region}-{before}-{workers}"),
+        action: "Scale".to_owned(),
         secondary: None,
     };
     let (recorder, reference) = (recorder.clone(), request.workflow.object_ref(&()));
