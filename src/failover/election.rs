@@ -359,7 +359,8 @@ impl<I: VoterId> Node<I> {
             }
         }
         let term = election.term;
-        self.report(FailoverMilestone::Fenced { term });
+        let primary = tally.base.primary.clone();
+        self.report(FailoverMilestone::Fenced { term, primary });
         self.obtain_source_wal(now, term, tally);
     }
 

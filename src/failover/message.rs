@@ -333,8 +333,8 @@ pub enum FailoverMilestone<I: VoterId> {
     },
     /// An administrator has accepted data loss, so this election needs no other vote.
     Forced { term: Term },
-    /// Enough voters have detached that the old primary cannot acknowledge commits.
-    Fenced { term: Term },
+    /// Enough voters have detached that the old `primary` cannot acknowledge commits.
+    Fenced { term: Term, primary: I },
     /// A majority has accepted this instance as the primary.
     Elected { term: Term },
     /// PostgreSQL accepts writes.

@@ -72,12 +72,20 @@ impl FailoverTracker {
                 };
             }
             FailoverMilestone::Forced { term } => self.forced_term = Some(term),
-            FailoverMilestone::Fenced { term } => {
+            FailoverMilestone::Fenced { term, primary } => {
                 info!(
                     term,
                     "the former primary is fenced: enough voters no longer accept it as the primary"
                 );
                 self.current.fenced_at = now;
+                // The votes can reveal a primary that this instance never had contact with.
+                let primary = Some(voter_ids::instance_of(&primary).to_owned());
+                if self.current.previous_primary.is_some()
+                    && self.current.previous_primary != primary
+                {
+                    self.current.previous_primary = primary;
+                    self.current.detected_at = None;
+                }
             }
             FailoverMilestone::Elected { term } => {
                 info!(term, "elected as primary by a majority of voters");
@@ -133,6 +141,21 @@ impl FailoverTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_the_primary_in_the_votes_as_the_predecessor() {
+        let mut tracker = FailoverTracker::default();
+        let (primary, direct) = (Some("s-2/b".to_owned()), false);
+        tracker.record(FailoverMilestone::FailureDetected { primary, direct }, 5);
+        let primary = "s-1/a".to_owned();
+        tracker.record(FailoverMilestone::Fenced { term: 7, primary }, 5);
+        tracker.record(FailoverMilestone::Promoted { term: 7 }, 7);
+        let last = tracker.last().unwrap();
+        assert_eq!(
+            (last.previous_primary.as_deref(), last.detected_at),
+            (Some("s-1"), None)
+        );
+    }
 
     fn reason_of_term_7(milestones: &[&FailoverMilestone<String>]) -> &'static str {
         let mut tracker = FailoverTracker::default();
