@@ -347,6 +347,18 @@ fn failure_scenarios<'a>(
     forecasts.collect()
 }
 
+/// Returns whether the store would accept no writes without `instance`.
+pub(super) fn loss_stops_writes(store: &PrivacyDataStore, instance: &str) -> bool {
+    let store = store.with_remote_instances();
+    let Some((status, config)) = store.status.as_ref().zip(quorum_configuration(&store)) else {
+        return false;
+    };
+    let mut scenarios = failure_scenarios(status, &config).into_iter();
+    scenarios.any(|(domain, forecast)| {
+        domain == FailureDomain::Instance(instance) && forecast.outage_cause().is_some()
+    })
+}
+
 /// Returns the names of the instances that could be elected, starting with those in the primary's
 /// region.
 fn rank_candidates<'a>(

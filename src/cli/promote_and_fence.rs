@@ -401,6 +401,9 @@ pub async fn fence(
             names.join(", ")
         );
     }
+    if should_fence && explain::loss_stops_writes(&store, instance) {
+        eprintln!("warning: store {name} accepts no writes without {instance}");
+    }
     let api: Api<PrivacyDataStore> = Api::namespaced(client, namespace);
     let updated = set_annotation(&api, store, labels::FENCE, |s| {
         updated_fence_list(

@@ -324,12 +324,14 @@ fn format_role(instance: &InstanceStatus, store_term: Option<i64>) -> String {
 /// Returns whether an instance's status entry is out of date. An unreachable instance cannot
 /// correct its own entry.
 ///
-/// An entry is stale if it claims to be ready in an earlier term, or if the instance is in another
-/// Kubernetes cluster that has stopped reporting.
+/// An entry is stale if it claims to be ready in an earlier term or without a ready pod, or if the
+/// instance is in another Kubernetes cluster that has stopped reporting.
 fn is_stale(store: &PrivacyDataStore, instance: &InstanceStatus) -> bool {
     let store_term = store.status.as_ref().and_then(|status| status.term);
     match instance.ready {
-        Some(true) => instance.term.is_some() && instance.term < store_term,
+        Some(true) => {
+            instance.stale == Some(true) || instance.term.is_some() && instance.term < store_term
+        }
         Some(false) => false,
         None => remote_clusters::remote_status(store, &instance.name).is_some(),
     }

@@ -42,6 +42,19 @@ pub enum FailureForecast {
     },
 }
 
+impl FailureForecast {
+    /// Returns why the store would accept no writes, or `None` if it would.
+    #[must_use]
+    pub fn outage_cause(self) -> Option<String> {
+        match self {
+            Self::Unavailable { reason, .. } => Some(reason),
+            Self::PrimarySurvives(commits) | Self::Failover(_, commits) => (commits
+                != CommitStatus::Acknowledged)
+                .then(|| "too few synchronous standbys would remain".to_owned()),
+        }
+    }
+}
+
 /// Whether commits would be acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommitStatus {
@@ -103,6 +116,7 @@ pub fn healthy_voters(
         );
         !has_lost_volume(voter, entry)
             && entry.fenced != Some(true)
+            && entry.stale != Some(true)
             && (entry.ready == Some(true) || (!serving && is_running))
     };
     configuration

@@ -276,6 +276,10 @@ pub struct InstanceStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leaving: Option<bool>,
 
+    /// Whether the instance's own report is out of date: it claims to be ready, but its pod is no longer ready. Set by the operator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stale: Option<bool>,
+
     /// Whether the witness bucket is currently unreachable from this instance. Reported by the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub witness_silent: Option<bool>,

@@ -307,6 +307,7 @@ pub(super) fn own_fields(entry: &InstanceStatus) -> InstanceStatus {
         node: None,
         may_be_primary: None,
         leaving: None,
+        stale: None,
         disk: None,
         shared_secret: None,
         ..entry.clone()

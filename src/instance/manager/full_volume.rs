@@ -11,8 +11,7 @@ use crate::apiserver::store_view;
 use crate::postgres::volume_space::{SpaceLevel, SpaceSample, SpaceTracker};
 use domicile_api::quantity::Quantity;
 
-pub(super) const VOLUME_FULL_MESSAGE: &str =
-    "the volume is full; increase spec.storage.size or free up space";
+pub(super) const VOLUME_FULL_MESSAGE: &str = "the volume is full; increase spec.storage.size";
 
 #[derive(Default)]
 pub(super) struct SpaceState {

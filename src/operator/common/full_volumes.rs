@@ -18,13 +18,20 @@ pub(crate) fn full_instances(store: &PrivacyDataStore) -> Vec<&str> {
 
 /// Returns a message with a remedy if any volume is full.
 pub(crate) fn full_volumes_message(store: &PrivacyDataStore) -> Option<String> {
-    let subject = match full_instances(store).as_slice() {
+    let full = full_instances(store);
+    // A full standby does not receive the change, whose commit may then wait for it.
+    let primary = store.status.as_ref()?.primary.as_deref();
+    let alternative = match full.iter().all(|name| Some(*name) == primary) {
+        true => ", or drop or truncate tables",
+        false => "",
+    };
+    let subject = match full.as_slice() {
         [] => return None,
         [name] => format!("the volume of {name} is"),
         names => format!("the volumes of {} are", names.join(", ")),
     };
     Some(format!(
-        "{subject} full: increase spec.storage.size (now {}), or free up space",
+        "{subject} full: increase spec.storage.size (now {}){alternative}",
         store.spec.storage.size
     ))
 }

@@ -28,6 +28,25 @@ pub fn is_pod_ready(pod: Option<&Pod>) -> bool {
     })
 }
 
+/// Returns whether a pod runs, but has not been ready since its containers started.
+#[must_use]
+pub fn awaits_first_readiness(pod: &Pod) -> bool {
+    let conditions = pod
+        .status
+        .iter()
+        .flat_map(|s| s.conditions.iter().flatten());
+    let unready_since = conditions
+        .filter(|c| c.type_ == "Ready" && c.status != "True")
+        .find_map(|c| c.last_transition_time.as_ref());
+    let containers = pod
+        .status
+        .iter()
+        .flat_map(|s| s.container_statuses.iter().flatten());
+    let mut starts =
+        containers.filter_map(|c| c.state.as_ref()?.running.as_ref()?.started_at.as_ref());
+    unready_since.is_some_and(|since| starts.any(|started_at| since <= started_at))
+}
+
 /// Returns the scheduler's message if it cannot place the pod.
 #[must_use]
 pub fn unschedulable_reason(pod: &Pod) -> Option<&str> {

@@ -40,7 +40,7 @@ use super::residency_violations::ResidencyViolations;
 use super::storage;
 use super::upgrade;
 use super::validate::ValidatedSpec;
-use crate::common::pods::is_pod_ready;
+use crate::common::pods::{awaits_first_readiness, is_pod_ready};
 use crate::common::settings::Settings;
 use crate::coordination::CoordinationError;
 use available::{AvailabilityInput, available_condition, durable_condition};
@@ -109,6 +109,13 @@ impl AssessmentInput<'_> {
     /// Returns whether both the pod and the instance's own report are ready.
     fn is_ready(&self, instance: &Instance<'_>) -> bool {
         is_pod_ready(instance.pod)
+            && instance_status(self.store, &instance.name).is_some_and(|e| e.ready == Some(true))
+    }
+
+    /// Returns whether the instance claims to be ready although its pod no longer is.
+    fn has_stale_report(&self, instance: &Instance<'_>) -> bool {
+        !is_pod_ready(instance.pod)
+            && !instance.pod.is_some_and(awaits_first_readiness)
             && instance_status(self.store, &instance.name).is_some_and(|e| e.ready == Some(true))
     }
 

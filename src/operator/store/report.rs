@@ -107,6 +107,7 @@ pub(super) fn owned_fields(status: &PrivacyDataStoreStatus) -> PrivacyDataStoreS
         node: i.node.clone(),
         may_be_primary: i.may_be_primary,
         leaving: i.leaving,
+        stale: i.stale,
         disk: i.disk.clone(),
         shared_secret: i.shared_secret.clone(),
         ..Default::default()

@@ -82,7 +82,7 @@ type ConventionCheck = fn(&SchemaNode<'_>) -> Option<String>;
 
 /// Boolean fields that will never need a third value, each with the reason. A path that starts
 /// with a dot stands for every field of that name.
-const ALLOWED_BOOLEANS: [(&str, &str); 39] = [
+const ALLOWED_BOOLEANS: [(&str, &str); 40] = [
     (
         "PrivacyDataStore.spec.postgres.upgrade.trustFunctions",
         "an acknowledgment: it is given or not",
@@ -194,6 +194,10 @@ const ALLOWED_BOOLEANS: [(&str, &str); 39] = [
     (
         "PrivacyDataStore.status.instances[].volumeFull",
         "an observation: the volume has space or doesn't",
+    ),
+    (
+        "PrivacyDataStore.status.instances[].stale",
+        "an observation: the report contradicts the pod's readiness or doesn't",
     ),
     (
         "PrivacyDataStore.status.instances[].rebuilding",

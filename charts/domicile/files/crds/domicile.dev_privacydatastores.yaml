@@ -3119,6 +3119,9 @@ spec:
                         current certificate. Reported by the instance.
                       maxLength: 128
                       type: string
+                    stale:
+                      description: "Whether the instance's own report is out of date: it claims to be ready, but its pod is no longer ready. Set by the operator."
+                      type: boolean
                     strangers:
                       description: >-
                         Unauthorized replication clients that connected to the instance within the last

@@ -9,11 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::store::instances::Instance;
 use domicile_api::conditions::{ConditionDraft, FAULT_TOLERANT, reasons};
 use domicile_api::{PrivacyDataStore, labels};
-use domicile_failover::Configuration;
 use domicile_rules::residency::NodeFacts;
-use domicile_rules::whatif::{
-    CommitStatus, FailureForecast, Voter, instance_name, predict_failure, quorum_configuration,
-};
+use domicile_rules::whatif::{Voter, instance_name, predict_failure, quorum_configuration};
 
 /// The voters in each node or zone, by its description.
 type FailureDomains = BTreeMap<String, BTreeSet<Voter>>;
@@ -57,7 +54,7 @@ pub(super) fn condition(
         (reasons::DEPENDS_ON_ZONE, by_zone),
     ] {
         for (domain, lost) in domains {
-            if let Some(cause) = outage_cause(&quorum, &lost) {
+            if let Some(cause) = predict_failure(&quorum, &quorum.voters, &lost).outage_cause() {
                 let lost = Vec::from_iter(lost.iter().map(|voter| instance_name(voter)));
                 let message = format!(
                     "the loss of {domain} ({}) would stop writes: {cause}. Run at least three instances in different zones, two of \
@@ -68,17 +65,6 @@ pub(super) fn condition(
             }
         }
     }
-    let message = "the store keeps accepting writes after the loss of any one node or zone of this Kubernetes cluster";
+    let message = "while its other instances are healthy, the store tolerates the loss of any one node or zone of this Kubernetes cluster";
     ConditionDraft::new(FAULT_TOLERANT, true, reasons::AS_SPECIFIED, message)
-}
-
-/// Returns why the store would accept no writes without the voters in `lost`, or `None` if it would.
-fn outage_cause(quorum: &Configuration<Voter>, lost: &BTreeSet<Voter>) -> Option<String> {
-    match predict_failure(quorum, &quorum.voters, lost) {
-        FailureForecast::Unavailable { reason, .. } => Some(reason),
-        FailureForecast::PrimarySurvives(commits) | FailureForecast::Failover(_, commits) => {
-            (commits != CommitStatus::Acknowledged)
-                .then(|| "too few synchronous standbys would remain".to_owned())
-        }
-    }
 }

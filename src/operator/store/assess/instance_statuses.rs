@@ -35,6 +35,7 @@ pub(super) fn instance_statuses(input: &AssessmentInput<'_>) -> Vec<InstanceStat
             InstanceStatus {
                 may_be_primary: eligible.or(previous.and_then(|e| e.may_be_primary)),
                 leaving: removals.leaving.contains(&i.name).then_some(true),
+                stale: input.has_stale_report(i).then_some(true),
                 disk: disk_id(store, workload, &i.name).map(str::to_owned),
                 shared_secret: secret_fingerprint.map(str::to_owned),
                 ..location_status(i)

@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::AssessmentInput;
 use super::available::available_condition;
-use crate::common::pods::{is_pod_ready, startup_error};
+use crate::common::pods::{awaits_first_readiness, is_pod_ready, startup_error};
 use crate::store::instances::Instance;
 use crate::store::recorded_status::instance_status;
 use crate::store::remote_clusters;
@@ -56,7 +57,8 @@ fn explain_missing_primary(
     let entry = |voter: &Voter| instance_status(input.store, instance_name(voter));
     // A primary that restarts PostgreSQL in place, as in an upgrade, has not lost its role.
     let is_in_office = entry(&quorum.primary).is_none_or(|e| e.no_primary != Some(true));
-    if is_in_office && is_recovering(input, instance_name(&quorum.primary)) {
+    let primary = instance_name(&quorum.primary);
+    if is_in_office && (is_recovering(input, primary) || awaits_first_probe(input, primary)) {
         return None;
     }
     let absences: Vec<(&Voter, &str)> = quorum
@@ -78,10 +80,12 @@ fn explain_missing_primary(
         let permitted = entry(voter).and_then(|e| e.may_be_primary);
         permitted.unwrap_or_else(|| quorum.may_be_primary.contains(voter))
     });
-    let force = format!(
-        "If they are lost for good, restore a backup, or run `kubectl domicile switchover {} INSTANCE --accept-data-loss`",
-        input.store.name_any()
-    );
+    let mut force = "If they are lost for good, restore a backup".to_owned();
+    let is_promotable = |voter: &Voter| candidates.contains(voter) && connected.contains(voter);
+    if quorum.data_voters().any(is_promotable) {
+        let store = input.store.name_any();
+        force = format!("{force}, or run `kubectl domicile switchover {store} --accept-data-loss`");
+    }
     let (cause, advice) = match quorum.election_obstacle(&connected, &with_wal, &candidates) {
         Some(ElectionObstacle::NoMajority) => (
             format!("only {} of {} voters are available, which is not a majority", connected.len(), quorum.voters.len()),
@@ -121,8 +125,10 @@ fn explain_blocked_commits(
     input: &AssessmentInput<'_>,
     quorum: &Configuration<Voter>,
 ) -> Option<String> {
-    // A new store's standbys are not voters yet. Only the primary's cluster sees them catch up.
-    let is_known = quorum.data_voters().count() > 1
+    // A new store's standbys are still joining. Only the primary's cluster sees them catch up.
+    let is_new = quorum.term <= 1 && quorum.sync.members.is_empty();
+    let is_known = !is_new
+        && quorum.data_voters().count() > 1
         && !remote_clusters::is_remote(input.store, input.leader.name);
     let waited_for = quorum
         .data_voters()
@@ -194,18 +200,27 @@ fn local_absence(
     } else if !is_pod_ready(Some(pod)) && input.topology.nodes.iter().any(is_lost_node) {
         Some("is on a node that is not ready or is tainted")
     } else if entry.fenced == Some(true) {
-        Some("is fenced")
+        Some("is fenced until you run `kubectl domicile unfence`")
     } else {
         (entry.role == Some(InstanceRole::Failed)).then_some("has failed")
     }
 }
 
 fn is_pod_starting(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> bool {
-    let created = instance
-        .pod
-        .and_then(|pod| pod.metadata.creation_timestamp.as_ref());
-    !is_running(instance)
-        && created.is_some_and(|at| input.now.duration_since(at.0) < POD_START_TIMEOUT)
+    !is_running(instance) && instance.pod.is_some_and(|pod| is_recent(pod, input.now))
+}
+
+/// Returns whether the kubelet may not have noticed yet that a new pod is ready.
+fn awaits_first_probe(input: &AssessmentInput<'_>, name: &str) -> bool {
+    let mut pods = input.workload.pods.iter();
+    pods.any(|pod| {
+        pod.name_any() == name && awaits_first_readiness(pod) && is_recent(pod, input.now)
+    })
+}
+
+fn is_recent(pod: &Pod, now: Timestamp) -> bool {
+    let created = pod.metadata.creation_timestamp.as_ref();
+    created.is_some_and(|at| now.duration_since(at.0) < POD_START_TIMEOUT)
 }
 
 fn is_running(instance: &Instance<'_>) -> bool {

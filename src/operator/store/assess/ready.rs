@@ -31,7 +31,8 @@ use domicile_api::privacy_data_store::{Durability, ImportPhase, InstanceRole};
 use domicile_api::{PrivacyDataStore, labels};
 use domicile_coordination::drill;
 use domicile_rules::placement::Placement;
-use domicile_rules::residency::locate_node;
+use domicile_rules::residency::violations::matching_nodes;
+use domicile_rules::residency::{NodeFacts, locate_node};
 
 /// The severity of an issue, most severe first. The most severe issue supplies the condition
 /// reason.
@@ -149,9 +150,7 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
         issues.extend(durability_issue(input).or_else(|| availability_issue(input)));
     }
     let unready = unready.into_iter();
-    issues.extend(
-        unready.map(|instance| unready_instance_issue(input.store, input.topology, instance)),
-    );
+    issues.extend(unready.map(|instance| unready_instance_issue(input, instance)));
     issues.extend(ready.into_iter().filter_map(|i| rollout_issue(input, i)));
     issues.extend(declared_objects_issue(input));
     let unfinished = import::status(input.store)
@@ -318,14 +317,10 @@ fn full_volume_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
     })
 }
 
-fn unready_instance_issue(
-    store: &PrivacyDataStore,
-    topology: &NodeTopology,
-    instance: &Instance<'_>,
-) -> StoreIssue {
-    let (reason, message) = explain_not_ready(store, topology, instance);
+fn unready_instance_issue(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> StoreIssue {
+    let (reason, message) = explain_not_ready(input, instance);
     let message = format!("{}: {message}", instance.name);
-    let role = instance_status(store, &instance.name).and_then(|e| e.role);
+    let role = instance_status(input.store, &instance.name).and_then(|e| e.role);
     if role == Some(InstanceRole::Failed) {
         return StoreIssue {
             needs_user_action: true,
@@ -390,7 +385,7 @@ pub(super) fn no_node_message(topology: &NodeTopology, placement: &Placement) ->
         .waiting
         .iter()
         .map(|(region, count)| {
-            let is_in_region = |n: &&domicile_rules::residency::NodeFacts| {
+            let is_in_region = |n: &&NodeFacts| {
                 locate_node(n, topology.regions.iter().map(AsRef::as_ref)).region() == Some(region.as_str())
             };
             let region_nodes: Vec<&str> = topology.nodes.iter().filter(is_in_region).map(|n| n.name.as_str()).collect();
@@ -453,10 +448,10 @@ fn minor_issue_messages(input: &AssessmentInput<'_>) -> Vec<String> {
 /// Returns the condition reason, if any, and the most specific explanation of why an instance is
 /// not ready.
 fn explain_not_ready(
-    store: &PrivacyDataStore,
-    topology: &NodeTopology,
+    input: &AssessmentInput<'_>,
     instance: &Instance<'_>,
 ) -> (Option<&'static str>, String) {
+    let (store, topology) = (input.store, input.topology);
     let Some(pod) = instance.pod else {
         return (None, "the pod is being created".to_owned());
     };
@@ -468,6 +463,9 @@ fn explain_not_ready(
         return (None, message);
     }
     if let Some(cause) = unschedulable_reason(pod) {
+        if let Some(message) = relabeled_volume_message(input, instance) {
+            return (Some(reasons::UNSCHEDULABLE), message);
+        }
         let has_usable_node = topology.nodes.iter().any(|n| {
             n.usable
                 && locate_node(n, topology.regions.iter().map(AsRef::as_ref)).region()
@@ -475,8 +473,8 @@ fn explain_not_ready(
         });
         if !has_usable_node {
             let message = format!(
-                "waiting for a node in region {}: no usable node is verified to be in that region, and the operator does not fall \
-                 back to another region",
+                "waiting for a node in region {}: no node that is verified to be in that region is ready and not cordoned or \
+                 tainted, and the operator does not fall back to another region",
                 instance.placement.region
             );
             return (Some(reasons::NO_LAWFUL_NODE), message);
@@ -490,8 +488,35 @@ fn explain_not_ready(
     if let Some(pvc) = instance.pvc.filter(|c| !is_bound(c)) {
         return (None, storage::pending_reason(pvc));
     }
+    if input.has_stale_report(instance) {
+        return (None, "the pod is not ready or is unreachable".to_owned());
+    }
     let reported = instance_status(store, &instance.name)
         .and_then(|e| e.message.as_deref())
         .filter(|m| !m.is_empty());
     (None, reported.unwrap_or("starting").to_owned())
+}
+
+/// Returns a message if only nodes in other regions than the instance's can mount its volume.
+fn relabeled_volume_message(
+    input: &AssessmentInput<'_>,
+    instance: &Instance<'_>,
+) -> Option<String> {
+    let (topology, region) = (input.topology, instance.placement.region.as_str());
+    let affinity = input
+        .workload
+        .volumes
+        .get(&instance.name)?
+        .affinity
+        .as_ref()?;
+    let nodes = matching_nodes(affinity, &topology.nodes)?;
+    let is_elsewhere = |node: &&NodeFacts| {
+        let location = locate_node(node, topology.regions.iter().map(AsRef::as_ref));
+        location.region().is_some_and(|other| other != region)
+    };
+    let node = nodes.first().filter(|_| nodes.iter().all(is_elsewhere))?;
+    Some(format!(
+        "its volume is on node {}, which is no longer labeled as in region {region}: correct the label, or re-clone the instance",
+        node.name
+    ))
 }

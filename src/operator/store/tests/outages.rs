@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::json;
 
+use super::drift::{relabel, spread_world};
 use super::world::{NOW, World, sample_world};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
+use domicile_rules::whatif::{healthy_voters, quorum_configuration};
 
 /// Returns a store whose primary `consumers-1` has the synchronous standbys `members`, and applies
 /// `report` to each instance's status. `consumers-3` may not be the primary.
@@ -61,8 +64,8 @@ fn names_the_voters_that_a_majority_lacks() {
             entry.fenced = Some(n == 2);
         }
     });
-    let expected = "only 1 of 3 voters are available, which is not a majority; consumers-1 is unreachable; consumers-2 is fenced. \
-        Bring the missing instances back";
+    let expected = "only 1 of 3 voters are available, which is not a majority; consumers-1 is unreachable; consumers-2 is fenced \
+        until you run `kubectl domicile unfence`. Bring the missing instances back. If they are lost for good, restore a backup;";
     assert_stalled(world, reasons::NO_PRIMARY, expected);
 }
 
@@ -172,4 +175,68 @@ fn pod_that_does_not_start_stalls_the_store_after_five_minutes() {
         reasons::NO_PRIMARY,
         "consumers-1 cannot start",
     );
+}
+
+/// Makes the primary's pod unready since `seconds` after its container started.
+fn set_primary_unready_after(world: &mut World, seconds: i64) {
+    let started_at = NOW - SignedDuration::from_mins(1);
+    let unready_since = started_at + SignedDuration::from_secs(seconds);
+    let pod = &mut world.observed.workload.pods[0];
+    pod.metadata.creation_timestamp = Some(Time(started_at));
+    let status = json!({
+        "phase": "Running",
+        "conditions": [{ "type": "Ready", "status": "False", "lastTransitionTime": Time(unready_since) }],
+        "containerStatuses": [{
+            "name": "postgres", "image": "", "imageID": "", "ready": false, "restartCount": 0,
+            "state": { "running": { "startedAt": Time(started_at) } },
+        }],
+    });
+    pod.status = Some(serde_json::from_value(status).unwrap());
+}
+
+#[test]
+fn new_primary_is_neither_stalled_nor_stale_before_its_first_probe() {
+    for (seconds, has_been_ready) in [(-5, false), (30, true)] {
+        let mut world = store_with(&[], |_, _| {});
+        set_primary_unready_after(&mut world, seconds);
+        let stale = world.plan().draft.instances[0].stale;
+        assert_eq!(stale, has_been_ready.then_some(true));
+        assert_eq!(stalled(world).is_some(), has_been_ready);
+    }
+}
+
+#[test]
+fn forecasts_do_not_count_on_an_instance_with_a_stale_report() {
+    let mut world = store_with(&[2, 3], |_, _| {});
+    set_primary_unready_after(&mut world, 30);
+    world.write_status(&world.plan());
+    let store = &world.observed.store;
+    let instances = &store.status.as_ref().unwrap().instances;
+    let healthy = healthy_voters(&quorum_configuration(store).unwrap(), instances, true);
+    assert_eq!(Vec::from_iter(healthy), ["consumers-2/v", "consumers-3/v"]);
+}
+
+#[test]
+fn new_store_is_not_stalled_while_its_first_standby_joins() {
+    let mut world = store_with(&[], |n, entry| entry.commits_wait = Some(n == 1));
+    world.update_store(|store| {
+        let status = store.status.as_mut().unwrap();
+        status.configuration.as_mut().unwrap().term = 1;
+    });
+    assert_eq!(stalled(world), None);
+}
+
+#[test]
+fn names_the_relabeled_node_that_keeps_a_pod_from_its_volume() {
+    let mut world = spread_world();
+    relabel(&mut world, "w2", "us-east");
+    let pod = &mut world.observed.workload.pods[1];
+    pod.spec.as_mut().unwrap().node_name = None;
+    let status = json!({ "conditions": [{ "type": "PodScheduled", "status": "False" }] });
+    pod.status = Some(serde_json::from_value(status).unwrap());
+    world.write_status(&world.plan());
+    let (_, _, message) = world.condition(conditions::READY);
+    let expected =
+        "consumers-2: its volume is on node w2, which is no longer labeled as in region us-west";
+    assert!(message.contains(expected), "{message}");
 }

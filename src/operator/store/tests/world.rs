@@ -220,6 +220,7 @@ impl World {
                         node: entry.node.clone(),
                         may_be_primary: entry.may_be_primary,
                         leaving: entry.leaving,
+                        stale: entry.stale,
                         ..reported.clone()
                     };
                 }
@@ -241,6 +242,7 @@ impl World {
                     node: None,
                     may_be_primary: None,
                     leaving: None,
+                    stale: None,
                     ..o
                 }));
             merged.configuration.clone_from(&old.configuration);
