@@ -14,7 +14,7 @@ use super::owned_objects::{EVENT_ACTION, truncate_note};
 use domicile_api::conditions::{self, reasons};
 
 /// How long after its last occurrence an event counts as repeated. kube's recorder uses the same.
-const SERIES_TIMEOUT: Duration = Duration::from_mins(6);
+const SERIES_TIMEOUT: Duration = Duration::from_secs(360);
 
 /// Publishes events, and counts identical ones as a series. kube's recorder ignores the note when it
 /// compares events, and would repeat an outdated one, so each note has its own.
