@@ -60,7 +60,7 @@ async fn replaces_worker_that_a_burst_placed_on_an_unreachable_node() -> Result<
     let scope = harness.fresh_namespace("e2e-workers").await?;
     let node = find_spare_node(&harness).await?;
     set_cordoned(&harness, &[node], true).await?;
-    let deployed = deploy_workflow(&scope, &[("us-west", 1)]).await;
+    let deployed = deploy_workflow(&scope, &[("us-west", 2)]).await;
     set_cordoned(&harness, &[node], false).await?;
     deployed?;
     let gateway = GatewayEndpoint::for_workflow(&scope, "burst").await?;

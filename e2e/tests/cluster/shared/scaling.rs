@@ -170,7 +170,7 @@ async fn scales_workers_out_for_burst_and_back_to_zero() -> Result<()> {
 async fn deadlines_are_not_feasible_while_a_target_fails() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.fresh_namespace("e2e-blocked").await?;
-    deploy_workflow(&scope, &[("us-west", 1)]).await?;
+    deploy_workflow(&scope, &[("us-west", 2)]).await?;
     let gateway = GatewayEndpoint::for_workflow(&scope, WORKFLOW).await?;
     submit_burst(&scope, &mut gateway.client(), "blocked").await?;
     let hide = "ALTER SCHEMA burst RENAME TO hidden";
