@@ -63,6 +63,9 @@ pub fn pending_work(
     }
     for status in [&mut old, &mut new] {
         status.summary = None;
+        for instance in &mut status.instances {
+            instance.stale = None;
+        }
         status
             .conditions
             .retain(|c| !HEALTH_CONDITIONS.contains(&c.type_.as_str()));
