@@ -66,11 +66,12 @@ impl PreservedWal {
         let mut to_fetch = Vec::new();
         for number in needed.start / size..needed.end.div_ceil(size) {
             let (start, end) = (number * size, (number + 1) * size);
-            let name = wal::segment_name(upstream.up_to(end).0, start, size);
+            let history = upstream.up_to(end);
+            let name = wal::segment_name(history.0, start, size);
             let (path, preserved) = (self.pg_wal.join(&name), self.dir.join(&name));
             if end > copied_to {
                 to_fetch.push(name);
-            } else if local.up_to(end) != upstream.up_to(end) {
+            } else if local.up_to(end) != history {
                 // A file whose name existed before the rewind may still hold diverged WAL.
                 if preserved.exists() || !path.exists() {
                     to_fetch.push(name);
@@ -144,6 +145,15 @@ mod tests {
         assert_eq!(files, [(1, 2), (1, 3), (2, 4), (2, 5), (2, 6)].map(name));
         let error = complete(&FIRST_TIMELINE, &[(1, 3)], &after).unwrap_err();
         assert!(error.to_string().contains(&name((1, 2))), "{error}");
+    }
+
+    #[test]
+    fn needs_no_segment_that_begins_where_replay_ends() -> anyhow::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let preserved = PreservedWal::create(dir.path(), dir.path(), SIZE)?;
+        let to_fetch = preserved.restore(&FIRST_TIMELINE, &forked_in(4), 5 * SIZE..6 * SIZE, 0)?;
+        assert_eq!(to_fetch, [name((2, 5))]);
+        Ok(())
     }
 
     #[test]
