@@ -537,6 +537,11 @@ records/consumers
             (&region["outcome"], &region["dataLoss"]),
             (&json!("unavailable"), &json!("noneAfterRecovery"))
         );
+        assert!(!loss_stops_writes(&store, "consumers-1"));
+        let mut degraded = store.clone();
+        degraded.status.as_mut().unwrap().instances[2].stale = Some(true);
+        assert!(loss_stops_writes(&degraded, "consumers-1"));
+        assert!(!loss_stops_writes(&degraded, "consumers-3"));
         let mut without_quorum = store;
         without_quorum.status.as_mut().unwrap().configuration = None;
         assert!(json::explanation(&without_quorum)["quorum"].is_null());
