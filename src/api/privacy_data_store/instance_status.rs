@@ -302,6 +302,40 @@ pub struct InstanceStatus {
     pub message: Option<String>,
 }
 
+impl InstanceStatus {
+    /// Returns the name and the fields that the operator sets.
+    #[must_use]
+    pub fn operator_fields(&self) -> Self {
+        let named = Self {
+            name: self.name.clone(),
+            ..Self::default()
+        };
+        named.with_operator_fields_of(self)
+    }
+
+    /// Returns the name and the fields that the instance reports.
+    #[must_use]
+    pub fn instance_fields(&self) -> Self {
+        self.clone().with_operator_fields_of(&Self::default())
+    }
+
+    /// Replaces the fields that the operator sets.
+    #[must_use]
+    pub fn with_operator_fields_of(self, other: &Self) -> Self {
+        Self {
+            region: other.region.clone(),
+            zone: other.zone.clone(),
+            node: other.node.clone(),
+            may_be_primary: other.may_be_primary,
+            leaving: other.leaving,
+            stale: other.stale,
+            disk: other.disk.clone(),
+            shared_secret: other.shared_secret.clone(),
+            ..self
+        }
+    }
+}
+
 /// Last known status of an instance in another Kubernetes cluster.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

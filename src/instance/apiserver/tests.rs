@@ -3,7 +3,7 @@
 
 use super::endpoint_slices::updated_slice;
 use super::store_view::Endpoints;
-use super::writer::{STATUS_DEBOUNCE, own_fields};
+use super::writer::STATUS_DEBOUNCE;
 use super::*;
 use domicile_api::labels;
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
@@ -53,7 +53,7 @@ fn updates_slice_on_change_unless_its_term_is_later() {
 }
 
 #[test]
-fn own_fields_exclude_operator_fields() {
+fn instance_fields_exclude_operator_fields() {
     let entry = InstanceStatus {
         name: "s-1".into(),
         region: Some("r".into()),
@@ -62,7 +62,7 @@ fn own_fields_exclude_operator_fields() {
         ready: Some(true),
         ..InstanceStatus::default()
     };
-    let own = own_fields(&entry);
+    let own = entry.instance_fields();
     assert_eq!(own.shared_secret, None);
     assert_eq!((own.region, own.node, own.ready), (None, None, Some(true)));
 }

@@ -186,7 +186,7 @@ impl StatusWriter {
         // The final status of an instance that is shutting down cannot be deferred.
         let can_wait = desired.may_create_entry
             && !changed
-            && readiness::can_defer_update(&own_fields(observed), &report.entry);
+            && readiness::can_defer_update(&observed.instance_fields(), &report.entry);
         can_wait
             && self
                 .deferred_since
@@ -239,7 +239,7 @@ impl StatusWriter {
             }
             // Compare only the instance's own entry. If the shared fields differ, another instance
             // has taken them over.
-            return observed.map(own_fields).as_ref() != Some(&report.entry);
+            return observed.map(InstanceStatus::instance_fields).as_ref() != Some(&report.entry);
         }
         let status = view.and_then(|v| v.status.as_ref());
         let configuration_matches = report.configuration.is_none()
@@ -252,7 +252,7 @@ impl StatusWriter {
         !configuration_matches
             || !failover_matches
             || !remote_matches
-            || observed.map(own_fields).as_ref() != Some(&report.entry)
+            || observed.map(InstanceStatus::instance_fields).as_ref() != Some(&report.entry)
     }
 
     /// Writes `report` with server-side apply. The status field `elsewhere` lists the instances in
@@ -296,20 +296,5 @@ impl StatusWriter {
             .context("failed to patch the store status")?;
         debug!("patched the store status");
         Ok(())
-    }
-}
-
-/// Returns the entry without the fields that the operator owns.
-pub(super) fn own_fields(entry: &InstanceStatus) -> InstanceStatus {
-    InstanceStatus {
-        region: None,
-        zone: None,
-        node: None,
-        may_be_primary: None,
-        leaving: None,
-        stale: None,
-        disk: None,
-        shared_secret: None,
-        ..entry.clone()
     }
 }

@@ -100,24 +100,12 @@ pub fn build_status(
 
 /// Extracts the fields that the store controller owns, in a form that can be compared.
 pub(super) fn owned_fields(status: &PrivacyDataStoreStatus) -> PrivacyDataStoreStatus {
-    let owned_instance_fields = |i: &InstanceStatus| InstanceStatus {
-        name: i.name.clone(),
-        region: i.region.clone(),
-        zone: i.zone.clone(),
-        node: i.node.clone(),
-        may_be_primary: i.may_be_primary,
-        leaving: i.leaving,
-        stale: i.stale,
-        disk: i.disk.clone(),
-        shared_secret: i.shared_secret.clone(),
-        ..Default::default()
-    };
     let mut owned = PrivacyDataStoreStatus {
         instances: status
             .instances
             .iter()
             .filter(|i| i.region.is_some())
-            .map(owned_instance_fields)
+            .map(InstanceStatus::operator_fields)
             .collect(),
         elsewhere: Vec::new(),
         configuration: None,

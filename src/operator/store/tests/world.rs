@@ -214,15 +214,7 @@ impl World {
             let mut merged = new;
             for entry in &mut merged.instances {
                 if let Some(reported) = old.instances.iter().find(|i| i.name == entry.name) {
-                    *entry = InstanceStatus {
-                        region: entry.region.clone(),
-                        zone: entry.zone.clone(),
-                        node: entry.node.clone(),
-                        may_be_primary: entry.may_be_primary,
-                        leaving: entry.leaving,
-                        stale: entry.stale,
-                        ..reported.clone()
-                    };
+                    *entry = reported.clone().with_operator_fields_of(entry);
                 }
             }
             let is_reported_only = |i: &&InstanceStatus| {
@@ -232,19 +224,9 @@ impl World {
                 .instances
                 .iter()
                 .filter(is_reported_only)
-                .cloned()
+                .map(InstanceStatus::instance_fields)
                 .collect();
-            merged
-                .instances
-                .extend(others.into_iter().map(|o| InstanceStatus {
-                    region: None,
-                    zone: None,
-                    node: None,
-                    may_be_primary: None,
-                    leaving: None,
-                    stale: None,
-                    ..o
-                }));
+            merged.instances.extend(others);
             merged.configuration.clone_from(&old.configuration);
             merged.last_failover.clone_from(&old.last_failover);
             merged.elsewhere.clone_from(&old.elsewhere);
