@@ -40,7 +40,7 @@ use super::residency_violations::ResidencyViolations;
 use super::storage;
 use super::upgrade;
 use super::validate::ValidatedSpec;
-use crate::common::pods::{awaits_first_readiness, is_pod_ready};
+use crate::common::pods::is_pod_ready;
 use crate::common::settings::Settings;
 use crate::coordination::CoordinationError;
 use available::{AvailabilityInput, available_condition, durable_condition};
@@ -112,11 +112,14 @@ impl AssessmentInput<'_> {
             && instance_status(self.store, &instance.name).is_some_and(|e| e.ready == Some(true))
     }
 
-    /// Returns whether the instance claims to be ready although its pod no longer is.
-    fn has_stale_report(&self, instance: &Instance<'_>) -> bool {
-        !is_pod_ready(instance.pod)
-            && !instance.pod.is_some_and(awaits_first_readiness)
-            && instance_status(self.store, &instance.name).is_some_and(|e| e.ready == Some(true))
+    fn availability(&self) -> AvailabilityInput<'_> {
+        AvailabilityInput {
+            store: self.store,
+            pods: &self.workload.pods,
+            nodes: &self.topology.nodes,
+            draining_nodes: &self.topology.draining_nodes,
+            adding_temporary_standby: self.adding_temporary_standby,
+        }
     }
 
     fn ready_count(&self) -> usize {
@@ -160,13 +163,7 @@ pub fn assess(input: &AssessmentInput<'_>) -> StatusDraft {
         ..
     } = *input;
     let (pods, pvcs) = (&workload.pods, &workload.pvcs);
-    let availability = AvailabilityInput {
-        store,
-        pods,
-        nodes: &input.topology.nodes,
-        draining_nodes: &input.topology.draining_nodes,
-        adding_temporary_standby: input.adding_temporary_standby,
-    };
+    let availability = input.availability();
     let retained = retained_volumes(store, workload, validated, instances, leader);
     let mut provisioned =
         storage::provisioned_condition(store, pvcs, input.storage_classes, instances);

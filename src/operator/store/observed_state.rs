@@ -26,8 +26,8 @@ use crate::common::settings::EnforcementLimits;
 use crate::coordination::CoordinationError;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy};
 use domicile_coordination::ClusterView;
-use domicile_rules::residency::is_identified_by_labels;
 use domicile_rules::residency::storage_class::StorageClassFacts;
+use domicile_rules::residency::{NodeFacts, RegionMatch, is_identified_by_labels, locate_node};
 
 /// The state of a store and its environment at the start of a reconciliation.
 #[derive(Clone, Debug)]
@@ -143,6 +143,12 @@ pub struct NodeTopology {
 }
 
 impl NodeTopology {
+    /// Returns the Regions that match the node.
+    #[must_use]
+    pub fn locate(&self, node: &NodeFacts) -> RegionMatch {
+        locate_node(node, self.regions.iter().map(AsRef::as_ref))
+    }
+
     /// Returns whether any of the pods is on a node that is being drained.
     #[must_use]
     pub fn is_draining(&self, pods: &[Pod]) -> bool {

@@ -18,7 +18,7 @@ use super::validate::ValidatedSpec;
 use domicile_api::privacy_data_store::Cluster;
 use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_rules::placement::{self, ExistingInstance, NodeLocation, SlotAssignment};
-use domicile_rules::residency::{NodeFacts, locate_node};
+use domicile_rules::residency::NodeFacts;
 
 /// Returns the nodes on which instances could be placed, as region, zone and usability. Nodes whose
 /// Region cannot be determined are left out.
@@ -30,7 +30,7 @@ use domicile_rules::residency::{NodeFacts, locate_node};
 #[must_use]
 pub fn sites(topology: &NodeTopology) -> Vec<NodeLocation> {
     let located = |node| {
-        let location = locate_node(node, topology.regions.iter().map(AsRef::as_ref));
+        let location = topology.locate(node);
         Some((node, location.region()?.to_owned()))
     };
     let located: Vec<(&NodeFacts, String)> = topology.nodes.iter().filter_map(located).collect();
@@ -63,7 +63,7 @@ fn sites_with_replacements(topology: &NodeTopology) -> Vec<NodeLocation> {
     let nodes = topology.nodes.iter();
     let draining = nodes.filter(|node| topology.draining_nodes.contains(&node.name));
     for node in draining.filter(|node| is_karpenter_node(node)) {
-        let location = locate_node(node, topology.regions.iter().map(AsRef::as_ref));
+        let location = topology.locate(node);
         if let Some(region) = location.region()
             && topology.labels_identify(region)
             && !all.iter().any(|site| site.usable && site.region == region)

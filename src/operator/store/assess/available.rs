@@ -8,9 +8,10 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use crate::common::full_volumes::{full_instances, full_volumes_message};
-use crate::common::pods::is_pod_ready;
+use crate::common::pods::{awaits_first_readiness, is_pod_ready};
 use crate::store::build::{DRAIN_ADVICE, commits_need_all_instances, is_in_node_maintenance};
 use crate::store::primary::instance_name;
+use crate::store::recorded_status::instance_status;
 use crate::store::remote_clusters;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::privacy_data_store::InstanceRole;
@@ -26,6 +27,29 @@ pub struct AvailabilityInput<'a> {
     pub draining_nodes: &'a BTreeSet<String>,
     /// Whether the operator is adding a standby so that a node can be drained.
     pub adding_temporary_standby: bool,
+}
+
+impl AvailabilityInput<'_> {
+    /// Returns whether the instance claims to be ready although its pod no longer is.
+    pub(super) fn has_stale_report(&self, name: &str) -> bool {
+        let pod = self.pods.iter().find(|pod| pod.name_any() == name);
+        !is_pod_ready(pod)
+            && !pod.is_some_and(|pod| self.awaits_first_probe(pod))
+            && instance_status(self.store, name).is_some_and(|e| e.ready == Some(true))
+    }
+
+    /// Returns whether the kubelet may not have noticed yet that a new pod is ready.
+    pub(super) fn awaits_first_probe(&self, pod: &Pod) -> bool {
+        awaits_first_readiness(pod) && !self.is_on_lost_node(pod)
+    }
+
+    /// Returns whether the pod's node is unusable for another reason than a drain.
+    pub(super) fn is_on_lost_node(&self, pod: &Pod) -> bool {
+        let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref());
+        self.nodes
+            .iter()
+            .any(|n| Some(&n.name) == node && !n.usable && !self.draining_nodes.contains(&n.name))
+    }
 }
 
 /// Returns the `Available` condition: whether the store accepts writes.

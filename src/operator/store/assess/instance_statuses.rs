@@ -12,7 +12,6 @@ use crate::store::shared_secret;
 use domicile_api::labels;
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::residency_policy::Data;
-use domicile_rules::residency::locate_node;
 
 /// Returns an entry for each placed instance and for each instance that is still being removed.
 pub(super) fn instance_statuses(input: &AssessmentInput<'_>) -> Vec<InstanceStatus> {
@@ -35,7 +34,10 @@ pub(super) fn instance_statuses(input: &AssessmentInput<'_>) -> Vec<InstanceStat
             InstanceStatus {
                 may_be_primary: eligible.or(previous.and_then(|e| e.may_be_primary)),
                 leaving: removals.leaving.contains(&i.name).then_some(true),
-                stale: input.has_stale_report(i).then_some(true),
+                stale: input
+                    .availability()
+                    .has_stale_report(&i.name)
+                    .then_some(true),
                 disk: disk_id(store, workload, &i.name).map(str::to_owned),
                 shared_secret: secret_fingerprint.map(str::to_owned),
                 ..location_status(i)
@@ -96,7 +98,7 @@ fn may_be_primary(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> Optio
         .and_then(|s| s.node_name.as_deref())
         .filter(|n| !n.is_empty())?;
     let node = topology.nodes.iter().find(|n| n.name == name)?;
-    let location = locate_node(node, topology.regions.iter().map(AsRef::as_ref));
+    let location = topology.locate(node);
     location.region().map(permits)
 }
 

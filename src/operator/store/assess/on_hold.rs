@@ -48,16 +48,14 @@ fn preserve_status(
         restore_id: status.restore_id,
         instances: status
             .instances
-            .into_iter()
+            .iter()
             .filter(|i| i.region.is_some())
             .map(|i| InstanceStatus {
-                name: i.name,
-                region: i.region,
-                zone: i.zone,
-                node: i.node,
-                may_be_primary: i.may_be_primary,
-                leaving: i.leaving,
-                ..Default::default()
+                stale: input.has_stale_report(&i.name).then_some(true),
+                // The volume and the Secret are not checked while the store is on hold.
+                disk: None,
+                shared_secret: None,
+                ..i.operator_fields()
             })
             .collect(),
     }

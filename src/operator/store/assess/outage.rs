@@ -12,7 +12,7 @@ use kube::ResourceExt;
 
 use super::AssessmentInput;
 use super::available::available_condition;
-use crate::common::pods::{awaits_first_readiness, is_pod_ready, startup_error};
+use crate::common::pods::{is_pod_ready, startup_error};
 use crate::store::instances::Instance;
 use crate::store::recorded_status::instance_status;
 use crate::store::remote_clusters;
@@ -20,7 +20,6 @@ use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::{AVAILABLE, reasons};
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 use domicile_failover::{Configuration, ElectionObstacle};
-use domicile_rules::residency::NodeFacts;
 use domicile_rules::whatif::{Voter, has_lost_volume, instance_name, quorum_configuration};
 
 /// How long an outage lasts before it is reported. A failover or a restart ends sooner.
@@ -191,13 +190,9 @@ fn local_absence(
     else {
         return Some("has no running pod");
     };
-    let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref());
-    let is_lost_node = |n: &NodeFacts| {
-        Some(&n.name) == node && !n.usable && !input.topology.draining_nodes.contains(&n.name)
-    };
     if !is_running(instance) && !is_pod_starting(input, instance) || startup_error(pod).is_some() {
         Some("cannot start")
-    } else if !is_pod_ready(Some(pod)) && input.topology.nodes.iter().any(is_lost_node) {
+    } else if !is_pod_ready(Some(pod)) && input.availability().is_on_lost_node(pod) {
         Some("is on a node that is not ready or is tainted")
     } else if entry.fenced == Some(true) {
         Some("is fenced until you run `kubectl domicile unfence`")
@@ -210,11 +205,12 @@ fn is_pod_starting(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> bool
     !is_running(instance) && instance.pod.is_some_and(|pod| is_recent(pod, input.now))
 }
 
-/// Returns whether the kubelet may not have noticed yet that a new pod is ready.
 fn awaits_first_probe(input: &AssessmentInput<'_>, name: &str) -> bool {
     let mut pods = input.workload.pods.iter();
     pods.any(|pod| {
-        pod.name_any() == name && awaits_first_readiness(pod) && is_recent(pod, input.now)
+        pod.name_any() == name
+            && input.availability().awaits_first_probe(pod)
+            && is_recent(pod, input.now)
     })
 }
 

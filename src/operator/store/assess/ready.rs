@@ -31,8 +31,8 @@ use domicile_api::privacy_data_store::{Durability, ImportPhase, InstanceRole};
 use domicile_api::{PrivacyDataStore, labels};
 use domicile_coordination::drill;
 use domicile_rules::placement::Placement;
+use domicile_rules::residency::NodeFacts;
 use domicile_rules::residency::violations::matching_nodes;
-use domicile_rules::residency::{NodeFacts, locate_node};
 
 /// The severity of an issue, most severe first. The most severe issue supplies the condition
 /// reason.
@@ -386,7 +386,7 @@ pub(super) fn no_node_message(topology: &NodeTopology, placement: &Placement) ->
         .iter()
         .map(|(region, count)| {
             let is_in_region = |n: &&NodeFacts| {
-                locate_node(n, topology.regions.iter().map(AsRef::as_ref)).region() == Some(region.as_str())
+                topology.locate(n).region() == Some(region.as_str())
             };
             let region_nodes: Vec<&str> = topology.nodes.iter().filter(is_in_region).map(|n| n.name.as_str()).collect();
             let cause = if region_nodes.is_empty() {
@@ -467,9 +467,7 @@ fn explain_not_ready(
             return (Some(reasons::UNSCHEDULABLE), message);
         }
         let has_usable_node = topology.nodes.iter().any(|n| {
-            n.usable
-                && locate_node(n, topology.regions.iter().map(AsRef::as_ref)).region()
-                    == Some(instance.placement.region.as_str())
+            n.usable && topology.locate(n).region() == Some(instance.placement.region.as_str())
         });
         if !has_usable_node {
             let message = format!(
@@ -488,7 +486,7 @@ fn explain_not_ready(
     if let Some(pvc) = instance.pvc.filter(|c| !is_bound(c)) {
         return (None, storage::pending_reason(pvc));
     }
-    if input.has_stale_report(instance) {
+    if input.availability().has_stale_report(&instance.name) {
         return (None, "the pod is not ready or is unreachable".to_owned());
     }
     let reported = instance_status(store, &instance.name)
@@ -511,7 +509,7 @@ fn relabeled_volume_message(
         .as_ref()?;
     let nodes = matching_nodes(affinity, &topology.nodes)?;
     let is_elsewhere = |node: &&NodeFacts| {
-        let location = locate_node(node, topology.regions.iter().map(AsRef::as_ref));
+        let location = topology.locate(node);
         location.region().is_some_and(|other| other != region)
     };
     let node = nodes.first().filter(|_| nodes.iter().all(is_elsewhere))?;

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::drift::{relabel, spread_world};
 use super::world::{NOW, World, sample_world};
 use domicile_api::conditions::{self, reasons};
+use domicile_api::labels;
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 use domicile_rules::whatif::{healthy_voters, quorum_configuration};
 
@@ -203,6 +204,34 @@ fn new_primary_is_neither_stalled_nor_stale_before_its_first_probe() {
         assert_eq!(stale, has_been_ready.then_some(true));
         assert_eq!(stalled(world).is_some(), has_been_ready);
     }
+}
+
+#[test]
+fn new_primary_on_a_lost_node_is_not_awaited() {
+    let mut world = store_with(&[], |_, _| {});
+    set_primary_unready_after(&mut world, -5);
+    let pod = &world.observed.workload.pods[0];
+    let node = pod.spec.as_ref().unwrap().node_name.clone().unwrap();
+    let mut nodes = world.observed.topology.nodes.iter_mut();
+    nodes.find(|n| n.name == node).unwrap().usable = false;
+    assert_eq!(world.plan().draft.instances[0].stale, Some(true));
+    assert_stalled(
+        world,
+        reasons::NO_PRIMARY,
+        "consumers-1 is on a node that is not ready",
+    );
+}
+
+#[test]
+fn paused_store_marks_a_stale_report() {
+    let mut world = store_with(&[2, 3], |_, _| {});
+    world.update_store(|store| {
+        let annotations = store.metadata.annotations.get_or_insert_default();
+        annotations.insert(labels::PAUSE_RECONCILIATION.into(), "true".into());
+    });
+    set_primary_unready_after(&mut world, 30);
+    let stale = Vec::from_iter(world.plan().draft.instances.iter().map(|i| i.stale));
+    assert_eq!(stale, [Some(true), None, None]);
 }
 
 #[test]
