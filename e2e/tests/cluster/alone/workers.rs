@@ -1,17 +1,18 @@
 //! Tests that workers run on reachable nodes while a node is partitioned.
 
 use anyhow::{Context, Result, ensure};
-use domicile_benchmarks::rights::gateway_client::GatewayEndpoint;
+use domicile_benchmarks::rights::workflow::workflows;
 use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace};
 use domicile_testbed::faults::Partition;
 use domicile_testbed::run::wait_until;
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::ListParams;
+use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
+use serde_json::json;
 
 use super::nodes::set_cordoned;
 use crate::POLL_INTERVAL;
-use crate::shared::scaling::{deploy_workflow, submit_burst};
+use crate::shared::scaling::{WORKFLOW, deploy_workflow};
 
 const WORKER_SELECTOR: &str = "app.kubernetes.io/component=worker";
 const UNSTARTED_LABEL: &str = "domicile.dev/unstarted-worker";
@@ -52,10 +53,10 @@ async fn wait_for_pool_outside(scope: &TestNamespace, node: &str) -> Result<Vec<
 }
 
 /// The scheduler spreads a pool of three over all nodes of the region, including the one that it
-/// does not know to be unreachable yet.
+/// does not know to be unreachable yet. A burst might need only two workers, so this raises `min`.
 #[tokio::test]
 #[ignore = "make soak: waits for a worker that never starts"]
-async fn replaces_worker_that_a_burst_placed_on_an_unreachable_node() -> Result<()> {
+async fn replaces_worker_that_a_scale_out_placed_on_an_unreachable_node() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.fresh_namespace("e2e-workers").await?;
     let node = find_spare_node(&harness).await?;
@@ -63,14 +64,17 @@ async fn replaces_worker_that_a_burst_placed_on_an_unreachable_node() -> Result<
     let deployed = deploy_workflow(&scope, &[("us-west", 2)]).await;
     set_cordoned(&harness, &[node], false).await?;
     deployed?;
-    let gateway = GatewayEndpoint::for_workflow(&scope, "burst").await?;
 
     harness
         .testbed
         .partition_node(node, Partition::BOTH)
         .await?;
     let stranded = async {
-        submit_burst(&scope, &mut gateway.client(), "cut").await?;
+        let pools = json!([{ "region": "us-west", "min": 3, "max": 3 }]);
+        let patch = Patch::Merge(json!({ "spec": { "workers": { "pools": pools } } }));
+        workflows(&scope)
+            .patch(WORKFLOW, &PatchParams::default(), &patch)
+            .await?;
         wait_for_pool_outside(&scope, node).await
     };
     let stranded = stranded.await;

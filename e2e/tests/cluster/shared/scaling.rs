@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::{DEFAULT_PLACEMENT, POLL_INTERVAL, relax_failure_detection};
 
 /// The name of the workflow, whose ledger is in the `consumers` store.
-const WORKFLOW: &str = "burst";
+pub(crate) const WORKFLOW: &str = "burst";
 /// The name of the application's client pod.
 const APP_POD: &str = "burst-app";
 const WORKER_DEPLOYMENT: &str = "burst-rights-worker-us-west";
@@ -67,11 +67,7 @@ pub(crate) async fn deploy_workflow(
     Ok(())
 }
 
-pub(crate) async fn submit_burst(
-    scope: &TestNamespace,
-    client: &mut GatewayClient,
-    run: &str,
-) -> Result<()> {
+async fn submit_burst(scope: &TestNamespace, client: &mut GatewayClient, run: &str) -> Result<()> {
     let sql = format!(
         "INSERT INTO burst.member SELECT '{run}-' || n FROM generate_series(1, {BURST_SIZE}) n"
     );
