@@ -34,7 +34,6 @@ use domicile_api::names::env;
 use domicile_api::privacy_data_store::{Durability, InstanceRole};
 use domicile_api::residency_policy::Data;
 use domicile_api::{PrivacyDataStore, labels};
-use domicile_rules::residency::locate_node;
 
 /// The inputs for creating and replacing the pods and PVCs of a store's instances.
 #[derive(Clone, Copy)]
@@ -336,12 +335,11 @@ fn update_pvc_metadata(
 /// as being there. The scheduler could then still choose that node. The label is removed shortly,
 /// which triggers another reconciliation.
 fn has_stale_region_label(topology: &NodeTopology, region: &str) -> bool {
-    let regions = || topology.regions.iter().map(AsRef::as_ref);
     topology.nodes.iter().any(|n| {
         n.labels
             .get(labels::NODE_REGION)
             .is_some_and(|r| r == region)
-            && locate_node(n, regions()).region() != Some(region)
+            && topology.locate(n).region() != Some(region)
     })
 }
 

@@ -21,7 +21,7 @@ use super::step::Step;
 use super::storage::largest_size;
 use crate::common::pods::is_pod_ready;
 use domicile_api::{PrivacyDataStore, labels};
-use domicile_rules::residency::{NodeFacts, locate_node};
+use domicile_rules::residency::NodeFacts;
 
 /// The largest volume for which a temporary standby is created automatically.
 const MAX_VOLUME_SIZE: &str = "100Gi";
@@ -75,11 +75,10 @@ fn region_needing_standby(
         (!pvc.annotations().contains_key(labels::SPARE) || primary == Some(&name)).then_some(pvc)
     })?;
     let region = pvc.labels().get(labels::REGION)?;
-    let regions = || topology.regions.iter().map(AsRef::as_ref);
     let is_candidate = |node: &NodeFacts| {
         node.usable
             && !workload.runs_on(&node.name)
-            && locate_node(node, regions()).region() == Some(region)
+            && topology.locate(node).region() == Some(region)
     };
     let desired = usize::try_from(store.spec.instances()).unwrap_or(usize::MAX);
     let standby_exists = instance_pods(store, &workload.pods).count() > desired;

@@ -13,7 +13,7 @@ use crate::store::validate::ValidatedSpec;
 use crate::store::{primary, remote_clusters};
 use domicile_api::conditions;
 use domicile_api::residency_policy::Data;
-use domicile_rules::residency::{ResidencyPermissions, locate_node};
+use domicile_rules::residency::ResidencyPermissions;
 
 /// Adds the enforcement to the `plan` of a store that is on hold.
 pub(super) fn enforce(mut plan: Plan, observed: &ObservedState, now: Timestamp) -> Plan {
@@ -80,16 +80,16 @@ pub(super) fn enforce(mut plan: Plan, observed: &ObservedState, now: Timestamp) 
         || instances
             .iter()
             .any(|i| !forbids_primary(&i.name, i.region.as_deref()));
-    let regions = || topology.regions.iter().map(AsRef::as_ref);
+    let regions = topology.regions.iter().map(AsRef::as_ref);
     let own_policy = residency.policy.as_ref();
-    let own_policy = own_policy.map(|policy| ResidencyPermissions::resolve(policy, regions()));
+    let own_policy = own_policy.map(|policy| ResidencyPermissions::resolve(policy, regions));
     for instance in instances {
         let is_forbidden = forbids_primary(&instance.name, instance.region.as_deref());
         let node = topology
             .nodes
             .iter()
             .find(|n| Some(&n.name) == instance.node.as_ref());
-        let location = node.map(|node| locate_node(node, regions()));
+        let location = node.map(|node| topology.locate(node));
         let region = location.as_ref().and_then(|location| location.region());
         if violations.to_stop.contains_key(&instance.name) || (has_alternative && is_forbidden) {
             instance.may_be_primary = Some(false);
