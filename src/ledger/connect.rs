@@ -13,6 +13,7 @@
 //! Connections always use TLS with host name verification. Certificates are reloaded for every
 //! connection, so that renewals need no restart. Every wait has a timeout.
 
+mod pace;
 mod spares;
 
 use std::collections::BTreeSet;
@@ -30,6 +31,7 @@ use tokio_postgres::config::SslMode;
 use tokio_postgres::{AsyncMessage, Client};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
+use self::pace::SearchPace;
 use self::spares::SpareConnections;
 use super::error::{CONNECTION_FAILED, LedgerError};
 use domicile_shared::backoff::Backoff;
@@ -96,6 +98,7 @@ pub(super) struct PrimaryConnector {
     search_lock: tokio::sync::Mutex<()>,
     successor_search_lock: tokio::sync::Mutex<()>,
     spares: SpareConnections<ClientAndConnection>,
+    pace: SearchPace,
 }
 
 /// A connection to the primary.
@@ -185,6 +188,7 @@ impl PrimaryConnector {
             search_lock: tokio::sync::Mutex::default(),
             successor_search_lock: tokio::sync::Mutex::default(),
             spares: SpareConnections::new(),
+            pace: SearchPace::default(),
         })
     }
 
@@ -211,6 +215,11 @@ impl PrimaryConnector {
     pub(super) fn forget_primary(&self, failed: Primary) {
         self.primary
             .send_if_modified(|latest| latest.take_if(|l| *l == failed).is_some());
+    }
+
+    /// Records that the primary has answered a query, so that the next search runs at full speed.
+    pub(super) fn record_response(&self) {
+        self.pace.end_outage();
     }
 
     /// Connects to the last known primary, or else searches for the primary for up to
@@ -346,8 +355,9 @@ impl PrimaryConnector {
                     return Ok((primary, connected));
                 }
                 Ok((_, open)) => {
-                    self.spares.put(host, open);
-                    attempts.push(try_host(host, PROMOTION_POLL_INTERVAL, backoff));
+                    let pause = self.pace.pause(PROMOTION_POLL_INTERVAL);
+                    self.spares.put_for(host, open, pause);
+                    attempts.push(try_host(host, pause, backoff));
                 }
                 // An error from the primary is more informative than the absence of a primary.
                 Err(e @ (LedgerError::ResourceExhausted(_) | LedgerError::Rejected(_))) => {
@@ -357,8 +367,8 @@ impl PrimaryConnector {
                     if matches!(error, LedgerError::Unavailable(_)) && cause != CONNECTION_FAILED {
                         error = LedgerError::Unavailable(cause);
                     }
-                    let delay = backoff.next_delay();
-                    attempts.push(try_host(host, delay, backoff));
+                    let pause = self.pace.pause(backoff.next_delay());
+                    attempts.push(try_host(host, pause, backoff));
                 }
             }
             let is_conclusive = !matches!(error, LedgerError::Unavailable(_)) && pending.is_empty();

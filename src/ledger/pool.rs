@@ -165,7 +165,10 @@ impl Pool {
                 // next user a timeout.
                 self.0.manager().retire_generation(&pooled.connection);
             }
-            _ => pooled.poisoned = false,
+            _ => {
+                pooled.poisoned = false;
+                connector.record_response();
+            }
         }
         result
     }

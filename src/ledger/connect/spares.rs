@@ -34,11 +34,16 @@ impl<C: Send + 'static> SpareConnections<C> {
     }
 
     pub(super) fn put(&self, host: usize, connection: C) {
+        self.put_for(host, connection, Duration::ZERO);
+    }
+
+    /// Like [`Self::put`], for a connection that is needed again after `pause`.
+    pub(super) fn put_for(&self, host: usize, connection: C, pause: Duration) {
         // A search can be dropped after the runtime has shut down.
         let Ok(runtime) = Handle::try_current() else {
             return;
         };
-        let expiry = Instant::now() + MAX_IDLE;
+        let expiry = Instant::now() + pause + MAX_IDLE;
         self.lock().insert(host, (connection, expiry));
         let spares = Self(self.0.clone());
         runtime.spawn(async move {
