@@ -158,10 +158,25 @@ pub struct CloneSource {
     pub is_remote: bool,
 }
 
-/// Returns the client-side connection settings for the job called `name`.
-pub(crate) fn downstream(context: &JobContext, source: &CloneSource, name: &str) -> Downstream {
-    let dir = tls::client_dir(&context.run_dir);
-    Downstream {
+/// Installs the client certificate of the jobs, and returns its directory. They cannot share the WAL
+/// receiver's, whose key is removed by every vote, because elections continue during a job.
+fn install_certificate(run_dir: &Path, certificate: &tls::Certificate) -> anyhow::Result<PathBuf> {
+    let job_dir = run_dir.join("job");
+    certificate
+        .install_client(&job_dir)
+        .context("failed to write the replication client certificate")?;
+    Ok(tls::client_dir(&job_dir))
+}
+
+/// Installs `certificate`, and returns the client-side connection settings for the job called `name`.
+pub(crate) fn downstream(
+    context: &JobContext,
+    source: &CloneSource,
+    name: &str,
+    certificate: &tls::Certificate,
+) -> anyhow::Result<Downstream> {
+    let dir = install_certificate(&context.run_dir, certificate)?;
+    Ok(Downstream {
         // Do not use the plain instance name. WAL that a job receives is not durable yet, and must
         // never count as this instance's acknowledgment of a commit.
         application_name: format!("{}/{name}", source.instance),
@@ -170,7 +185,7 @@ pub(crate) fn downstream(context: &JobContext, source: &CloneSource, name: &str)
         key: dir.join("tls.key"),
         timeout_seconds: source.timeout_seconds,
         direct_tls: context.binaries.major >= conninfo::DIRECT_TLS_SINCE,
-    }
+    })
 }
 
 /// Clones `source` with `pg_basebackup`. `replace` indicates that a data directory already
@@ -186,10 +201,8 @@ pub async fn clone_instance(
         ensure_space_for_clone(&context.volume_root).await?;
     }
     let new_dir = context.volume_root.join("data.new");
-    certificate
-        .install_client(&context.run_dir)
-        .context("failed to write the replication client certificate")?;
-    let conninfo = conninfo::render(&source.upstream, &downstream(context, source, "clone"));
+    let downstream = downstream(context, source, "clone", certificate)?;
+    let conninfo = conninfo::render(&source.upstream, &downstream);
     // A standby may lack the slot, and receives no WAL that would displace what the clone needs.
     let slot = match source.is_standby {
         true => "--no-slot".to_owned(),
@@ -231,8 +244,6 @@ pub async fn clone_instance(
     {
         result = run("none").await;
     }
-    // Remove the key, so that no later process can replicate unless the manager allows it.
-    let _ = tls::remove_client_key(&context.run_dir);
     result?;
     match data_directory::inspect(&new_dir) {
         VolumeContent::Cluster(c) if c.system_identifier == source.system_identifier => {}
@@ -623,6 +634,21 @@ async fn wait_for_stall(root: &Path, io_stats_path: Option<&str>, timeout: Optio
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replication::wal_receiver;
+
+    #[test]
+    fn vote_during_a_job_leaves_its_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let run_dir = dir.path();
+        std::fs::create_dir(run_dir.join("conf")).unwrap();
+        for name in ["ca.crt", "tls.crt", "tls.key"] {
+            std::fs::write(run_dir.join(name), name).unwrap();
+        }
+        let certificate = tls::Certificate::read(run_dir).unwrap().unwrap();
+        let installed = install_certificate(run_dir, &certificate).unwrap();
+        wal_receiver::clear_upstream(run_dir).unwrap();
+        assert!(installed.join("tls.key").exists());
+    }
 
     #[test]
     fn prefers_builtin_locale_from_postgres_17() {

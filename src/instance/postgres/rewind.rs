@@ -77,8 +77,6 @@ pub async fn rewind(
     let data = context.volume_root.join(volume::DATA_DIR);
     jobs::remove_leftovers(&context.volume_root).await?;
     let result = try_rewind(context, &data, source, origin, certificate).await;
-    // Remove the key, so that no later process can replicate unless the manager allows it.
-    let _ = tls::remove_client_key(&context.run_dir);
     let _ = jobs::remove_leftovers(&context.volume_root).await;
     result
 }
@@ -120,8 +118,7 @@ async fn try_rewind(
     let start_lsn = primary.flush_lsn().await?;
     let preserved = PreservedWal::create(&context.volume_root, &pg_wal, segment_size)?;
 
-    certificate.install_client(&context.run_dir)?;
-    let downstream = jobs::downstream(context, source, APPLICATION_NAME_SUFFIX);
+    let downstream = jobs::downstream(context, source, APPLICATION_NAME_SUFFIX, certificate)?;
     let conninfo = conninfo::render_database(&source.upstream, &downstream, DATABASE);
     let mut command = binaries::command(&context.binaries.dir, "pg_rewind");
     command
