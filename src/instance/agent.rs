@@ -57,6 +57,7 @@ mod requests;
 mod restart;
 mod shutdown_state;
 mod state_file;
+mod tick;
 mod upstream;
 mod view;
 pub mod voter_ids;
@@ -67,7 +68,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use tokio::sync::{mpsc, watch};
@@ -99,15 +100,11 @@ use postgres::LocalPostgres;
 use requests::RequestState;
 use shutdown_state::ShutdownState;
 use state_file::StateFile;
+use tick::IDLE_TICK_INTERVAL;
 use upstream::UpstreamState;
 pub use view::{AgentInput, AgentView, FailoverMilestones};
 use witness::WitnessContext;
 use witness_link::WitnessLink;
-
-/// Loop interval while an election, a configuration change or an operation is pending.
-const BUSY_TICK_INTERVAL: Duration = Duration::from_millis(5);
-/// Maximum loop interval at all other times.
-const IDLE_TICK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Handle to a running agent. Dropping it aborts the agent's task.
 #[derive(Debug)]
@@ -295,6 +292,7 @@ impl Agent {
             if let Some(freeze) = self.requested_freeze() {
                 Box::pin(self.run_freeze(freeze, &mut inputs, &mut incoming)).await;
             }
+            let began_at = Instant::now();
             self.poll_postgres();
             self.witness.read_when_due(
                 self.node.serving_configuration().is_some(),
@@ -310,7 +308,7 @@ impl Agent {
             self.broadcast_report_if_due();
             self.refresh_desired_configuration().await;
             self.publish();
-            let interval = self.tick_interval();
+            let interval = self.tick_interval(began_at.elapsed());
             let event = tokio::select! {
                 biased;
                 input = inputs.recv() => match input {
@@ -335,10 +333,10 @@ impl Agent {
         self.peers.shutdown().await;
     }
 
-    /// Returns how long the loop sleeps if no event arrives.
-    fn tick_interval(&self) -> Duration {
+    /// Returns how long the loop sleeps if no event arrives. `work` is how long this iteration took.
+    fn tick_interval(&self, work: Duration) -> Duration {
         if self.is_busy() {
-            return BUSY_TICK_INTERVAL;
+            return tick::busy_interval(work);
         }
         let remaining_ms = self.node.time_until_next_action(boottime_ms());
         remaining_ms.map_or(IDLE_TICK_INTERVAL, |ms| {

@@ -7,10 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use super::Agent;
 use super::hang_detector::HangDetector;
 use super::operations::Operation;
 use super::postgres::ReplicationStatus;
-use super::{Agent, BUSY_TICK_INTERVAL};
+use super::tick::BUSY_TICK_INTERVAL;
 use domicile_failover::{LocalState, Role, StandbyProgress};
 
 /// Poll interval while no transition is in progress.
