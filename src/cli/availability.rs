@@ -16,3 +16,9 @@ pub(super) fn has_serving_primary(status: &PrivacyDataStoreStatus) -> bool {
     };
     status.conditions.iter().any(is_serving)
 }
+
+/// Returns whether the operator has found that no primary serves.
+pub(super) fn has_lost_primary(status: &PrivacyDataStoreStatus) -> bool {
+    let mut conditions = status.conditions.iter();
+    conditions.any(|c| c.type_ == conditions::AVAILABLE && c.reason == reasons::NO_PRIMARY)
+}

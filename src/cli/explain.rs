@@ -20,7 +20,7 @@ use anyhow::{Context as _, bail};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Client, ResourceExt};
 
-use super::availability::has_serving_primary;
+use super::availability::{has_lost_primary, has_serving_primary};
 use super::lookup::get_store;
 use super::output::{OutputArgs, OutputFormat, print_text};
 use super::text_table::format_table;
@@ -222,7 +222,7 @@ fn quorum_lines(
     lines.push((
         "eligible",
         format!(
-            "{} (permitted as primary by the residency policy)",
+            "{} (can be elected primary, unless fenced)",
             format_voters(&config.may_be_primary)
         ),
     ));
@@ -381,6 +381,9 @@ fn render_scenarios(
     status: &PrivacyDataStoreStatus,
     config: &Configuration<Voter>,
 ) -> String {
+    if has_lost_primary(status) {
+        return "  The store has no primary, so further failures are not predicted.\n".to_owned();
+    }
     let mut rows = vec![["IF THIS FAILS", "RESULT", "COMMITS", "DATA LOSS"].map(str::to_owned)];
     for (domain, forecast) in failure_scenarios(status, config) {
         let failed = match domain {
@@ -487,7 +490,7 @@ records/consumers
   primary  consumers-2 (term 4) in b, us-west
   voters   consumers-1, consumers-2, consumers-3; a majority is 2 of 3
   commits  wait until 1 of consumers-1, consumers-3 has flushed them (durability Required)
-  eligible consumers-1, consumers-2 (permitted as primary by the residency policy)
+  eligible consumers-1, consumers-2 (can be elected primary, unless fenced)
   last change consumers-2 became primary, replacing consumers-1, in term 4: PrimarySilent, 2026-01-01T00:00:00.25Z
 
   IF THIS FAILS      RESULT                                                             COMMITS  DATA LOSS
@@ -542,6 +545,10 @@ records/consumers
         degraded.status.as_mut().unwrap().instances[2].stale = Some(true);
         assert!(loss_stops_writes(&degraded, "consumers-1"));
         assert!(!loss_stops_writes(&degraded, "consumers-3"));
+        let available = &mut degraded.status.as_mut().unwrap().conditions[2];
+        available.reason = conditions::reasons::NO_PRIMARY.into();
+        assert!(render(&degraded).ends_with("further failures are not predicted.\n"));
+        assert_eq!(json::explanation(&degraded)["scenarios"], json!([]));
         let mut without_quorum = store;
         without_quorum.status.as_mut().unwrap().configuration = None;
         assert!(json::explanation(&without_quorum)["quorum"].is_null());

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::{
     FailureDomain, REQUEST_ANNOTATIONS, failure_scenarios, is_notable, non_voters, rank_candidates,
 };
+use crate::availability::has_lost_primary;
 use crate::output::condition_json;
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{Durability, PrivacyDataStoreStatus};
@@ -55,7 +56,7 @@ pub(super) fn explanation(store: &PrivacyDataStore) -> Value {
         json!({ "primary": failover.primary, "previousPrimary": failover.previous_primary, "term": failover.term, "reason": failover.reason, "at": at })
     });
     let mut forecasts = Vec::new();
-    if let Some(config) = &config {
+    if let Some(config) = config.as_ref().filter(|_| !has_lost_primary(&status)) {
         for (domain, forecast) in failure_scenarios(&status, config) {
             forecasts.push(scenario_json(
                 &status,
