@@ -26,7 +26,7 @@ use jiff::Timestamp;
 use super::ca_rotation;
 use super::declared;
 use super::hardening;
-use super::instances::Instance;
+use super::instances::{Instance, surplus_instances};
 use super::observed_state::{
     ChildObjects, NodeTopology, ObservedSecrets, StorageClasses, Workload,
 };
@@ -46,7 +46,7 @@ use crate::coordination::CoordinationError;
 use available::{AvailabilityInput, available_condition, durable_condition};
 use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::ConditionDraft;
-use domicile_api::privacy_data_store::{InstanceStatus, RefusedImage};
+use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus, RefusedImage};
 use domicile_coordination::ClusterView;
 use domicile_rules::placement::Placement;
 use retained_volumes::{retained_volumes, retained_volumes_message};
@@ -109,7 +109,25 @@ impl AssessmentInput<'_> {
     /// Returns whether both the pod and the instance's own report are ready.
     fn is_ready(&self, instance: &Instance<'_>) -> bool {
         is_pod_ready(instance.pod)
+            && !self.is_superseded(instance)
             && instance_status(self.store, &instance.name).is_some_and(|e| e.ready == Some(true))
+    }
+
+    /// Returns whether the instance claims to be a serving primary although it has a successor.
+    fn is_superseded(&self, instance: &Instance<'_>) -> bool {
+        instance.name != self.leader.name
+            && instance_status(self.store, &instance.name)
+                .is_some_and(|e| e.role == Some(InstanceRole::Primary) && e.ready == Some(true))
+    }
+
+    /// Returns the placed instances, and the surplus ones that still vote.
+    fn members(&self) -> Vec<Instance<'_>> {
+        let mut surplus = surplus_instances(self.store, self.workload, self.instances);
+        surplus.retain(|i| {
+            instance_status(self.store, &i.name).is_some()
+                && !self.removals.leaving.contains(&i.name)
+        });
+        [self.instances, &surplus].concat()
     }
 
     fn availability(&self) -> AvailabilityInput<'_> {

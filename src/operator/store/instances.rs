@@ -6,7 +6,8 @@ use std::cell::OnceCell;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 
-use domicile_api::{PrivacyDataStore, names};
+use super::observed_state::Workload;
+use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_rules::placement::SlotAssignment;
 
 /// The desired placement of an instance, with its existing pod and PVC.
@@ -43,4 +44,27 @@ pub(super) fn collect_instances<'a>(
             }
         })
         .collect()
+}
+
+/// Returns the instances that have a pod but are not among `placed`. They keep running until all
+/// placed instances are ready.
+pub(super) fn surplus_instances<'a>(
+    store: &PrivacyDataStore,
+    workload: &'a Workload,
+    placed: &[Instance<'_>],
+) -> Vec<Instance<'a>> {
+    let store_name = store.name_any();
+    let surplus: Vec<SlotAssignment> = workload
+        .pods
+        .iter()
+        .filter_map(|pod| {
+            Some(SlotAssignment {
+                slot: names::slot(&store_name, &pod.name_any())?,
+                region: pod.labels().get(labels::REGION)?.clone(),
+                zone: pod.labels().get(labels::ZONE).cloned().unwrap_or_default(),
+            })
+        })
+        .filter(|found| placed.iter().all(|i| i.placement.slot != found.slot))
+        .collect();
+    collect_instances(store, &workload.pods, &workload.pvcs, &surplus)
 }

@@ -13,20 +13,20 @@ use domicile_api::labels;
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::residency_policy::Data;
 
-/// Returns an entry for each placed instance and for each instance that is still being removed.
+/// Returns an entry for each placed instance, and for each other one that has not been removed yet.
 pub(super) fn instance_statuses(input: &AssessmentInput<'_>) -> Vec<InstanceStatus> {
     let AssessmentInput {
         store,
         workload,
         secrets,
-        instances,
         removals,
         ..
     } = *input;
     let reported: Vec<&InstanceStatus> = store.status.iter().flat_map(|s| &s.instances).collect();
     let secret_fingerprint =
         shared_secret::multi_cluster_fingerprint(store, secrets.usable_shared());
-    let mut statuses: Vec<InstanceStatus> = instances
+    let mut statuses: Vec<InstanceStatus> = input
+        .members()
         .iter()
         .map(|i| {
             let previous = reported.iter().find(|e| e.name == i.name);

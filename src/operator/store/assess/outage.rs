@@ -87,7 +87,11 @@ fn explain_missing_primary(
     }
     let (cause, advice) = match quorum.election_obstacle(&connected, &with_wal, &candidates) {
         Some(ElectionObstacle::NoMajority) => (
-            format!("only {} of {} voters are available, which is not a majority", connected.len(), quorum.voters.len()),
+            format!(
+                "only {} of {} voters are available, which is not a majority",
+                connected.len(),
+                quorum.voters.len()
+            ),
             format!("Bring the missing instances back. {force}"),
         ),
         Some(ElectionObstacle::CommitsMissing) => {
@@ -100,9 +104,7 @@ fn explain_missing_primary(
         }
         Some(ElectionObstacle::NoCandidate) => (
             "the residency policy does not permit any available voter to be the primary".to_owned(),
-            "Bring back an instance in a region that permits a primary, correct its node's region label, or permit a primary in \
-             another of the store's regions"
-                .to_owned(),
+            candidate_advice(quorum, &candidates),
         ),
         None if is_any_recovering(input) => return None,
         // An instance that was cut off during the outage has left a report that still looks current.
@@ -118,6 +120,27 @@ fn explain_missing_primary(
         "no primary can be elected: {cause}{}. {advice}",
         absences.collect::<String>()
     ))
+}
+
+/// Returns how to get a candidate back. It must be a voter, because only a primary admits new ones.
+fn candidate_advice(quorum: &Configuration<Voter>, candidates: &BTreeSet<Voter>) -> String {
+    let (permitted, forbidden): (Vec<_>, Vec<_>) = quorum
+        .data_voters()
+        .partition(|voter| candidates.contains(*voter));
+    let mut advice = String::from("Only a voter can be elected.");
+    if !permitted.is_empty() {
+        advice = format!(
+            "{advice} Bring back a permitted one: {}.",
+            names(permitted.into_iter())
+        );
+    }
+    if !forbidden.is_empty() {
+        advice = format!(
+            "{advice} If a node's region label or the policy forbids {} by mistake, correct it.",
+            names(forbidden.into_iter())
+        );
+    }
+    advice.trim_end_matches('.').to_owned()
 }
 
 fn explain_blocked_commits(
@@ -161,13 +184,18 @@ fn absence(
             .is_none()
             .then_some("is unreachable in another Kubernetes cluster");
     }
-    let Some((instance, entry)) = input
-        .instances
+    let members = input.members();
+    let Some((instance, entry)) = members
         .iter()
         .find(|i| i.name == name)
         .zip(instance_status(store, name))
     else {
-        return Some("has been removed");
+        let is_leaving = input.removals.leaving.contains(name);
+        return Some(if is_leaving {
+            "is being removed"
+        } else {
+            "has been removed"
+        });
     };
     if has_lost_volume(voter, entry) {
         return Some("has lost its volume");
@@ -232,7 +260,8 @@ fn is_recovering(input: &AssessmentInput<'_>, name: &str) -> bool {
         // Readiness is known only while the instance's cluster is reporting.
         return remote.role == Some(InstanceRole::Starting) && remote.ready.is_some();
     }
-    let instance = input.instances.iter().find(|i| i.name == name);
+    let members = input.members();
+    let instance = members.iter().find(|i| i.name == name);
     instance
         .zip(instance_status(input.store, name))
         .is_some_and(|(instance, entry)| {
@@ -250,7 +279,7 @@ fn is_any_recovering(input: &AssessmentInput<'_>) -> bool {
         .flat_map(|s| &s.elsewhere)
         .map(|e| &e.name);
     input
-        .instances
+        .members()
         .iter()
         .map(|i| &i.name)
         .chain(remote)

@@ -486,7 +486,7 @@ fn explain_not_ready(
     if let Some(pvc) = instance.pvc.filter(|c| !is_bound(c)) {
         return (None, storage::pending_reason(pvc));
     }
-    if input.availability().has_stale_report(&instance.name) {
+    if input.availability().has_stale_report(&instance.name) || input.is_superseded(instance) {
         return (None, "the pod is not ready or is unreachable".to_owned());
     }
     let reported = instance_status(store, &instance.name)
@@ -513,8 +513,18 @@ fn relabeled_volume_message(
         location.region().is_some_and(|other| other != region)
     };
     let node = nodes.first().filter(|_| nodes.iter().all(is_elsewhere))?;
+    // Without a serving primary, this volume may hold the only copy of the data.
+    let has_other_copy = input
+        .instances
+        .iter()
+        .any(|i| i.name == input.leader.name && input.is_ready(i));
+    let alternative = if has_other_copy {
+        ", or re-clone the instance"
+    } else {
+        ""
+    };
     Some(format!(
-        "its volume is on node {}, which is no longer labeled as in region {region}: correct the label, or re-clone the instance",
+        "its volume is on node {}, which is no longer labeled as in region {region}: correct the label{alternative}",
         node.name
     ))
 }

@@ -109,6 +109,42 @@ fn names_the_residency_policy_if_no_candidate_is_left() {
     let expected = "the residency policy does not permit any available voter to be the primary";
     let (_, message) = stalled(world).unwrap();
     assert!(message.contains(expected), "{message}");
+    let advice = "Bring back a permitted one: consumers-1. If a node's region label or the policy forbids consumers-2, consumers-3 by";
+    assert!(message.contains(advice), "{message}");
+}
+
+#[test]
+fn surplus_voter_keeps_its_status_until_it_is_removed() {
+    let mut world = store_with(&[2, 3], |n, entry| {
+        if n == 3 {
+            report_no_primary(entry);
+        }
+    });
+    world.update_store(|store| store.spec.placement[0].instances = 1);
+    world.observed.workload.pods[0].status = None;
+    let instances = world.plan().draft.instances;
+    let surplus = instances.iter().find(|i| i.name == "consumers-2").unwrap();
+    assert_eq!(surplus.leaving, None);
+    assert_eq!(surplus.region.as_deref(), Some("us-west"));
+    assert_eq!(surplus.may_be_primary, Some(true));
+    assert_stalled(world, reasons::NO_PRIMARY, "consumers-2 is unreachable");
+}
+
+#[test]
+fn replaced_primary_does_not_count_as_ready() {
+    let mut world = store_with(&[2, 3], |_, _| {});
+    world.update_store(|store| {
+        let status = store.status.as_mut().unwrap();
+        let quorum = status.configuration.as_mut().unwrap();
+        quorum.term += 1;
+        quorum.primary = Some("consumers-2/v".into());
+        status.instances[1].role = Some(InstanceRole::Primary);
+        status.instances[1].term = Some(quorum.term);
+    });
+    world.write_status(&world.plan());
+    let (status, _, message) = world.condition(conditions::READY);
+    assert_eq!(status, "False");
+    assert!(message.starts_with("2/3 instances ready"), "{message}");
 }
 
 #[test]
@@ -256,16 +292,20 @@ fn new_store_is_not_stalled_while_its_first_standby_joins() {
 }
 
 #[test]
-fn names_the_relabeled_node_that_keeps_a_pod_from_its_volume() {
-    let mut world = spread_world();
-    relabel(&mut world, "w2", "us-east");
-    let pod = &mut world.observed.workload.pods[1];
-    pod.spec.as_mut().unwrap().node_name = None;
-    let status = json!({ "conditions": [{ "type": "PodScheduled", "status": "False" }] });
-    pod.status = Some(serde_json::from_value(status).unwrap());
-    world.write_status(&world.plan());
-    let (_, _, message) = world.condition(conditions::READY);
-    let expected =
-        "consumers-2: its volume is on node w2, which is no longer labeled as in region us-west";
-    assert!(message.contains(expected), "{message}");
+fn names_the_relabeled_node_and_suggests_recloning_only_a_standby() {
+    for (index, node, alternative) in [(0, "w1", false), (1, "w2", true)] {
+        let mut world = spread_world();
+        relabel(&mut world, node, "us-east");
+        let pod = &mut world.observed.workload.pods[index];
+        pod.spec.as_mut().unwrap().node_name = None;
+        let status = json!({ "conditions": [{ "type": "PodScheduled", "status": "False" }] });
+        pod.status = Some(serde_json::from_value(status).unwrap());
+        world.write_status(&world.plan());
+        let (_, _, message) = world.condition(conditions::READY);
+        let expected = format!(
+            "its volume is on node {node}, which is no longer labeled as in region us-west"
+        );
+        assert!(message.contains(&expected), "{message}");
+        assert_eq!(message.contains("re-clone"), alternative, "{message}");
+    }
 }

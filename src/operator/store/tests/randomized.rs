@@ -274,6 +274,8 @@ struct PartialPlan {
     steps: Vec<Step>,
     primary: String,
     instances: Vec<InstanceStatus>,
+    /// The names of the instances that are not surplus.
+    placed: BTreeSet<String>,
     resident: ConditionDraft,
     available: ConditionDraft,
 }
@@ -307,6 +309,7 @@ impl PartialPlan {
         Some(Self {
             steps,
             instances: assessment.instance_statuses(),
+            placed: instances.iter().map(|i| i.name.clone()).collect(),
             resident: violations.resident_condition(store, &basis.validated),
             available: available::available_condition(store, pods, Some(leader.name)),
             primary: leader.name.to_owned(),
@@ -530,7 +533,12 @@ fn check_promotion(
             && region.is_some_and(|r| oracle.permits(Data::Primary, r))
             && oracle.residency_state(&i.name) != Some(ResidencyState::RuleChanged)
     };
-    let any_permitted = partial_plan.instances.iter().any(has_permitted_placement);
+    // A surplus instance is about to be removed, so it cannot replace the others as the primary.
+    let mut placed = partial_plan
+        .instances
+        .iter()
+        .filter(|i| partial_plan.placed.contains(&i.name));
+    let any_permitted = placed.any(has_permitted_placement);
     // Eligibility stays as it was if the node's location is unknown, or if no instance's region
     // permits a primary any longer.
     let is_permitted = |name: &str| {
