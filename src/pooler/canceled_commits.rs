@@ -41,6 +41,11 @@ impl CommitTracker {
         self.cancels_in_flight = self.cancels_in_flight.saturating_sub(1);
     }
 
+    /// Returns whether a cancel request may still arrive.
+    pub fn has_cancel_in_flight(&self) -> bool {
+        self.cancels_in_flight > 0
+    }
+
     /// Must be called before a message of type `kind` is sent to PostgreSQL.
     pub fn record_request(&mut self, kind: u8) {
         // CopyData, CopyDone, CopyFail and Flush neither start nor end a query.
@@ -49,7 +54,7 @@ impl CommitTracker {
         }
         if !self.is_query_open {
             // An idle session ignores the signals that it has received.
-            self.canceled &= self.pending_queries > 0 || self.cancels_in_flight > 0;
+            self.canceled &= self.pending_queries > 0 || self.has_cancel_in_flight();
             self.pending_queries += 1;
         }
         // Query, Sync and FunctionCall

@@ -72,6 +72,10 @@ impl TerminationFilter {
                 if self.resetting && rest.starts_with(&[ERROR_RESPONSE]) {
                     return Verdict::Close(0);
                 }
+                // A cancel request that timed out could hit the next client of the session.
+                if self.resetting && self.commits.has_cancel_in_flight() {
+                    return Verdict::Close(0);
+                }
                 response_start.get_or_insert(offset);
             }
             let Some(kind) = self.responses.read_message(&mut rest) else {

@@ -10,6 +10,8 @@ use axum::routing::get;
 use axum::{Json, Router};
 use domicile::api::pooling::{PRIMARY, PrimaryStatus};
 use futures::future::join_all;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -309,6 +311,31 @@ async fn canceled_commit_fails_through_pooler_and_is_counted() {
         })
         .await;
         fixture.node.kill().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unacknowledged_cancel_request_does_not_affect_later_transactions() {
+    with_timeout(async {
+        let mut fixture = PoolerFixture::start().await;
+        let postmaster = Pid::from_raw(fixture.node.postmaster_pid().unwrap());
+        for (host, binary) in [(20, SYSTEM_PGBOUNCER), (21, RECENT_PGBOUNCER)] {
+            let pooler = fixture.add_pooler(host, binary, &[]);
+            let client = fixture.connect(pooler).await;
+            let cancel = async {
+                fixture.wait_for_backends("wait_event = 'PgSleep'", 1).await;
+                kill(postmaster, Signal::SIGSTOP).unwrap();
+                send_cancel_request(&client, pooler).await;
+                kill(postmaster, Signal::SIGCONT).unwrap();
+                let end_statement = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+                fixture.node.sql(end_statement).await.unwrap();
+            };
+            let (result, ()) = tokio::join!(client.simple_query("SELECT pg_sleep(120)"), cancel);
+            assert_eq!(result.unwrap_err().code(), Some(&SqlState::QUERY_CANCELED));
+            assert_eq!(select(&client, "SELECT 1").await, "1", "{binary}");
+        }
+        fixture.stop().await;
     })
     .await;
 }
