@@ -127,20 +127,18 @@ fn candidate_advice(quorum: &Configuration<Voter>, candidates: &BTreeSet<Voter>)
     let (permitted, forbidden): (Vec<_>, Vec<_>) = quorum
         .data_voters()
         .partition(|voter| candidates.contains(*voter));
-    let mut advice = String::from("Only a voter can be elected.");
+    let mut sentences = vec!["Only a voter can be elected".to_owned()];
     if !permitted.is_empty() {
-        advice = format!(
-            "{advice} Bring back a permitted one: {}.",
-            names(permitted.into_iter())
-        );
+        let permitted = names(permitted.into_iter());
+        sentences.push(format!("Bring back a permitted one: {permitted}"));
     }
     if !forbidden.is_empty() {
-        advice = format!(
-            "{advice} If a node's region label or the policy forbids {} by mistake, correct it.",
-            names(forbidden.into_iter())
-        );
+        let forbidden = names(forbidden.into_iter());
+        sentences.push(format!(
+            "If a node's region label or the policy forbids {forbidden} by mistake, correct it"
+        ));
     }
-    advice.trim_end_matches('.').to_owned()
+    sentences.join(". ")
 }
 
 fn explain_blocked_commits(
