@@ -78,5 +78,5 @@ spec:
     size: 1Gi
   resources:
     requests:
-      cpu: 100m
+      cpu: 250m
       memory: 256Mi

@@ -39,5 +39,5 @@ spec:
   # These values are sized for evaluation. In production, set the memory limit equal to the memory request.
   resources:
     requests:
-      cpu: 100m
+      cpu: 250m
       memory: 256Mi

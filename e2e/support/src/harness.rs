@@ -235,9 +235,7 @@ impl TestNamespace {
                 "residencyPolicyRef": { "name": POLICY }, "placement": placement,
                 "postgres": { "parameters": { "shared_buffers": "32MB" } },
                 "storage": { "size": "1Gi" }, "deletionPolicy": "Delete",
-                // Request as much CPU as the clients do. On a busy node, a failover also waits for
-                // CPU time.
-                "resources": { "requests": { "cpu": "250m", "memory": "64Mi" } },
+                "resources": { "requests": { "memory": "64Mi" } },
             },
         });
         customize(&mut store);

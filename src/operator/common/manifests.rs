@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::service_accounts;
-use domicile_api::privacy_data_store::{ResourceAmounts, Resources};
+use domicile_api::privacy_data_store::Resources;
 use domicile_api::quantity;
 use domicile_api::scheduling::Toleration;
 
@@ -157,24 +157,19 @@ pub fn set_scheduling(pod: &mut Value, tolerations: &[Toleration], priority_clas
     }
 }
 
-/// Converts requests and limits to a container's `resources` field.
+/// The CPU request of the pods that use a store: poolers, gateways, workers, the desk and the portal.
+pub const DEFAULT_CPU_REQUEST: &str = "100m";
+
+/// Converts requests and limits to a container's `resources` field, which always reserves CPU time.
+/// Without a request, any busy pod on the node would starve the container.
 #[must_use]
-pub fn resources(resources: &Resources) -> Value {
-    let amounts = |amounts: &ResourceAmounts| {
-        let pairs = [("cpu", &amounts.cpu), ("memory", &amounts.memory)];
-        pairs
-            .into_iter()
-            .filter_map(|(k, v)| Some((k.to_owned(), json!(v.as_ref()?))))
-            .collect::<serde_json::Map<_, _>>()
-    };
-    let mut out = serde_json::Map::new();
-    if let Some(requests) = &resources.requests {
-        out.insert("requests".to_owned(), Value::Object(amounts(requests)));
+pub fn resources(specified: Option<&Resources>, default_cpu_request: &str) -> Value {
+    let mut result = specified.map_or_else(|| json!({}), |resources| json!(resources));
+    // If only a limit is set, Kubernetes uses it as the request.
+    if result.pointer("/requests/cpu").is_none() && result.pointer("/limits/cpu").is_none() {
+        result["requests"]["cpu"] = json!(default_cpu_request);
     }
-    if let Some(limits) = &resources.limits {
-        out.insert("limits".to_owned(), Value::Object(amounts(limits)));
-    }
-    Value::Object(out)
+    result
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use crate::common::proxy_secret;
 use crate::common::service_accounts;
 use crate::common::settings::Settings;
 use domicile_api::names::{self, env, paths};
-use domicile_api::privacy_data_store::{AgreedConfiguration, Durability, Resources};
+use domicile_api::privacy_data_store::{AgreedConfiguration, Durability};
 use domicile_api::{GROUP, PrivacyDataStore, labels, parameters};
 use domicile_cloud::environment::SERVICE_ACCOUNT_VARIABLE;
 use domicile_rules::placement::SlotAssignment;
@@ -405,7 +405,7 @@ fn pod_spec(
             "nodeAffinityPolicy": "Honor", "nodeTaintsPolicy": "Honor",
             "labelSelector": { "matchLabels": { labels::STORE: name, labels::REGION: placement.region } },
         }],
-        "initContainers": [install_container(store.spec.resources.as_ref(), settings)],
+        "initContainers": [install_container(&instance_resources(store), settings)],
         "containers": [postgres_container(store, &instance)],
         "volumes": [
             { "name": "data", "persistentVolumeClaim": { "claimName": instance } },
@@ -481,16 +481,22 @@ pub fn apply_pod_settings(spec: &mut Value, store: &PrivacyDataStore, settings: 
     );
 }
 
+/// Returns the `resources` of each container of an instance. The default CPU request is above that
+/// of its clients, because a primary that they starve loses its lease.
+pub(super) fn instance_resources(store: &PrivacyDataStore) -> Value {
+    resources(store.spec.resources.as_ref(), "250m")
+}
+
 /// Builds the init container that copies the `domicile` binary into the pod.
 ///
 /// It uses the same resources as the main container. That does not increase the pod's requests, and
 /// either both containers or neither satisfy a quota or LimitRange.
-pub fn install_container(main_resources: Option<&Resources>, settings: &Settings) -> Value {
+pub fn install_container(main_resources: &Value, settings: &Settings) -> Value {
     json!({
         "name": "install", "image": settings.image, "imagePullPolicy": "IfNotPresent",
         "command": ["/domicile", "install", INJECT_DIR],
         "securityContext": container_security(),
-        "resources": main_resources.map_or_else(|| json!({}), resources),
+        "resources": main_resources,
         "volumeMounts": [{ "name": "bin", "mountPath": INJECT_DIR }],
     })
 }
@@ -508,7 +514,7 @@ fn postgres_container(store: &PrivacyDataStore, instance: &str) -> Value {
     }
     let statements = format!("{}/{}", paths::RUN, paths::STATEMENTS_FOLDER);
     mounts.push(json!({ "name": "statements", "mountPath": statements }));
-    let mut container = json!({
+    json!({
         "name": "postgres", "image": store.spec.postgres.image, "imagePullPolicy": "IfNotPresent",
         "command": [format!("{}/domicile", paths::BIN), "instance"],
         "env": [
@@ -528,12 +534,9 @@ fn postgres_container(store: &PrivacyDataStore, instance: &str) -> Value {
         "livenessProbe": { "httpGet": probe("/livez"), "periodSeconds": 10, "timeoutSeconds": 5, "failureThreshold": 6 },
         "readinessProbe": { "httpGet": probe("/readyz"), "periodSeconds": 2, "timeoutSeconds": 3, "failureThreshold": 2 },
         "securityContext": container_security(),
+        "resources": instance_resources(store),
         "volumeMounts": mounts,
-    });
-    if let Some(resources) = store.spec.resources.as_ref().map(resources) {
-        container["resources"] = resources;
-    }
-    container
+    })
 }
 
 /// Returns the volume mounts that every PostgreSQL container needs, plus the `read_only` mounts

@@ -16,7 +16,7 @@ use super::observed_state::{ChildObjects, NodeTopology, ObservedSecrets};
 use super::step::Step;
 use super::validate::ValidatedSpec;
 use crate::common::manifests::{
-    container_security, pod_security, port_rule, resources, to_hashed_object,
+    DEFAULT_CPU_REQUEST, container_security, pod_security, port_rule, resources, to_hashed_object,
 };
 use crate::common::metadata::store_metadata;
 use crate::common::settings::Settings;
@@ -122,7 +122,7 @@ fn deployment(
         "securityContext": pod_security(settings.run_as_user(names::POD_UID)),
         "affinity": { "nodeAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": node_terms } } },
         "topologySpreadConstraints": spreads,
-        "initContainers": [build::install_container(pooler.resources.as_ref(), settings)],
+        "initContainers": [build::install_container(&pooler_resources(pooler), settings)],
         "containers": [container(store, pooler, settings)],
         "volumes": [
             { "name": "bin", "emptyDir": { "sizeLimit": "512Mi" } },
@@ -192,7 +192,7 @@ fn container(store: &PrivacyDataStore, pooler: &Pooler, settings: &Settings) -> 
     ]);
     let volume_names = ["bin", "run", "tls", "app", "roles"];
     pooler_mounts.retain(|mount| volume_names.iter().any(|name| mount["name"] == *name));
-    let mut container = json!({
+    json!({
         "name": "pgbouncer", "image": pooler.image, "imagePullPolicy": "IfNotPresent", "command": command,
         "env": [
             { "name": env::STORE, "value": store.name_any() },
@@ -206,12 +206,13 @@ fn container(store: &PrivacyDataStore, pooler: &Pooler, settings: &Settings) -> 
         "livenessProbe": { "httpGet": probe("/livez"), "periodSeconds": 10, "timeoutSeconds": 5, "failureThreshold": 6 },
         "readinessProbe": { "httpGet": probe("/readyz"), "periodSeconds": 2, "timeoutSeconds": 3, "failureThreshold": 2 },
         "securityContext": container_security(),
+        "resources": pooler_resources(pooler),
         "volumeMounts": pooler_mounts,
-    });
-    if let Some(requirements) = pooler.resources.as_ref().map(resources) {
-        container["resources"] = requirements;
-    }
-    container
+    })
+}
+
+fn pooler_resources(pooler: &Pooler) -> Value {
+    resources(pooler.resources.as_ref(), DEFAULT_CPU_REQUEST)
 }
 
 /// Plans the deletion of the remaining pooler objects once the spec no longer has a pooler.

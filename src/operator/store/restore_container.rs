@@ -12,11 +12,11 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-use super::build::{SAFE_TO_EVICT_ANNOTATION, set_account_env, volume_mounts};
+use super::build::{SAFE_TO_EVICT_ANNOTATION, instance_resources, set_account_env, volume_mounts};
 use super::instances::Instance;
 use super::recorded_status::is_initialized;
 use super::remote_clusters::remote_bootstrap_primary;
-use crate::common::manifests::{container_security, resources, set_env};
+use crate::common::manifests::{container_security, set_env};
 use crate::common::proxy_secret;
 use crate::common::settings::Settings;
 
@@ -173,7 +173,7 @@ pub fn container(store: &PrivacyDataStore, settings: &Settings, is_restore_test:
         "command": command,
         "env": [{ "name": names::env::ADDRESS, "valueFrom": { "fieldRef": { "fieldPath": "status.podIP" } } }],
         "securityContext": container_security(),
-        "resources": store.spec.resources.as_ref().map_or_else(|| json!({}), resources),
+        "resources": instance_resources(store),
         "volumeMounts": volume_mounts(&[(REQUEST_VOLUME, paths::RESTORE), (KEYS_VOLUME, paths::BACKUP_KEYS)]),
     });
     super::upgrade::mount_previous_version(&mut container, store);

@@ -4,10 +4,11 @@
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
+use super::build::instance_resources;
 use super::image::major_version;
 use super::instances::Instance;
 use super::recorded_status::instance_status;
-use crate::common::manifests::{container_security, resources, set_env};
+use crate::common::manifests::{container_security, set_env};
 use crate::common::pods::is_pod_ready;
 use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::{ConditionDraft, UPGRADED, VERSION_TESTED, reasons};
@@ -30,7 +31,7 @@ pub fn add_previous_version(spec: &mut Value, store: &PrivacyDataStore) {
         "command": [format!("{}/domicile", paths::BIN), "install-postgres", paths::PREVIOUS_POSTGRES],
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "securityContext": container_security(),
-        "resources": store.spec.resources.as_ref().map_or_else(|| json!({}), resources),
+        "resources": instance_resources(store),
         "volumeMounts": [
             { "name": "bin", "mountPath": paths::BIN, "readOnly": true },
             { "name": "bin", "mountPath": "/etc/passwd", "subPath": "passwd", "readOnly": true },

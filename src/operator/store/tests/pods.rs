@@ -95,6 +95,8 @@ fn pod_spec_follows_store_spec_and_operator_settings() {
         json!([{ "name": "common" }])
     );
     store.spec.postgres.image_pull_secrets = vec![secret_ref("own")];
+    let default = &pod(&store, false)["containers"][0]["resources"];
+    assert_eq!(*default, json!({ "requests": { "cpu": "250m" } }));
     // A ResourceQuota on a resource requires every container to specify it.
     let resources =
         json!({ "requests": { "memory": "1Gi" }, "limits": { "cpu": "2", "memory": "1Gi" } });

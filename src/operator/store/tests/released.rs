@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::super::build;
 use super::super::node_affinity::NodeRequirements;
 use super::world::{settings, store};
+use domicile_api::labels;
 use domicile_rules::placement::SlotAssignment;
 
 /// Builds the same set of objects as the JSON files hold: pods, PVCs and all child objects except
@@ -82,7 +83,8 @@ fn objects_of_released_versions_are_preserved() {
     // Intentional changes: the binary outgrew its volume, and the init container requests the same
     // resources as the main container.
     let intentional_changes = [
-        r#"initContainers/install/resources/requests: {"cpu":"10m","memory":"16Mi"} is null"#,
+        r#"initContainers/install/resources/requests/cpu: "10m" is "250m""#,
+        r#"initContainers/install/resources/requests/memory: "16Mi" is null"#,
         r#"volumes/bin/emptyDir/sizeLimit: "128Mi" is "512Mi""#,
     ];
     for (text, expected) in [
@@ -104,6 +106,9 @@ fn objects_of_released_versions_are_preserved() {
             let other = current.iter().find(is_same).unwrap_or(&Value::Null);
             collect_differences(object, other, &format!("{kind}"), &mut differences);
         }
+        // The hash also covers added fields, such as the default CPU request. An upgrade replaces
+        // the pods in any case, because it changes their image.
+        differences.retain(|difference| !difference.contains(labels::TEMPLATE_HASH));
         let expected = expected.iter().map(|w| format!("\"Pod\"/spec/{w}"));
         let expected: BTreeSet<String> = expected.collect();
         assert_eq!(differences.into_iter().collect::<BTreeSet<_>>(), expected);

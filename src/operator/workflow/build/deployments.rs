@@ -375,23 +375,11 @@ fn node_selector_terms(input: &BuildInput<'_>, regions: &[&str]) -> Vec<Value> {
 fn container_resources(specified: Option<&Resources>) -> Value {
     let Some(specified) = specified else {
         return json!({
-            "requests": { "cpu": DEFAULT_CPU_REQUEST, "memory": "64Mi" }, "limits": { "memory": "256Mi" },
+            "requests": { "cpu": manifests::DEFAULT_CPU_REQUEST, "memory": "64Mi" }, "limits": { "memory": "256Mi" },
         });
     };
-    let mut result = manifests::resources(specified);
-    // If only a limit is set, Kubernetes uses it as the request.
-    if result["requests"]["cpu"].is_null() && result["limits"]["cpu"].is_null() {
-        result["requests"]["cpu"] = json!(DEFAULT_CPU_REQUEST);
-    }
-    if result["limits"].is_null()
-        && let Value::Object(map) = &mut result
-    {
-        map.remove("limits");
-    }
-    result
+    manifests::resources(Some(specified), manifests::DEFAULT_CPU_REQUEST)
 }
-
-const DEFAULT_CPU_REQUEST: &str = "100m";
 
 pub(super) fn spread_across_regions(pod: &mut Value, input: &BuildInput<'_>, component: &str) {
     let keys = [
