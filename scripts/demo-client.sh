@@ -17,6 +17,7 @@ spec:
   - name: psql
     image: docker.io/library/postgres:17
     command: [sleep, infinity]
+    resources: {requests: {cpu: 100m}}
     env: [{name: URI, valueFrom: {secretKeyRef: {name: $secret, key: uri}}}]
     securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
     volumeMounts: [{name: app, mountPath: /etc/domicile/consumers, readOnly: true}]
