@@ -31,7 +31,7 @@ check_dependencies() { # CHECK…
 }
 
 unit_tests() {
-  # Component and API tests also wait for timers, so these CPU-bound tests run at low priority in the idle time.
+  # The other suites also wait for timers, so these CPU-bound tests run at low priority in the idle time.
   renice --priority 19 --pid "$BASHPID" >/dev/null
   tests --lib --bins --no-fail-fast
 }
@@ -61,10 +61,11 @@ component_tests() {
   # Each directory in tests/ with a main.rs is a test target. `--test '*'` would also select the cluster tests.
   local file status=0
   for file in tests/*/main.rs; do
-    without_leaks component_test "$(basename "$(dirname "$file")")" --skip sample_histories || status=$?
+    without_leaks component_test "$(basename "$(dirname "$file")")" --skip sample_histories --skip largest_bulk || status=$?
   done
-  # The histories keep two cores busy by themselves.
+  # These tests need the CPUs for themselves.
   without_leaks component_test instance sample_histories || status=$?
+  without_leaks component_test rights largest_bulk || status=$?
   without_leaks tests --test faults || status=$?
   return "$status"
 }

@@ -219,19 +219,21 @@ async fn slow_requests_are_rejected_and_free_their_slots() {
     .await;
 }
 
+fn bulk_item(n: usize) -> Value {
+    json!({"request": canary_request(n), "idempotencyKey": format!("k-{n}")})
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_bulk_item_does_not_block_the_others() {
     with_timeout(async {
         let fixture = GatewayFixture::new().await;
         let gateway = fixture.start_gateway(&["--rate=10", "--burst=3000"]).await;
         let mut client = gateway.client("forms-token");
-        let item =
-            |n: usize| json!({"request": canary_request(n), "idempotencyKey": format!("k-{n}")});
-        let mut items: Vec<Value> = (0..100).map(item).collect();
+        let mut items: Vec<Value> = (0..100).map(bulk_item).collect();
         items[41]["request"]["identifiers"] = json!({"email": format!("{CANARY}-41")});
         items[42]["request"]["regimes"] = json!([format!("{CANARY}-42")]);
         // Add a duplicate, and a different request that reuses an idempotency key.
-        items.push(item(7));
+        items.push(bulk_item(7));
         items.push(json!({"request": canary_request("other"), "idempotencyKey": "k-8"}));
         let response = client
             .post("/v1/requests/bulk", &json!({"requests": items}))
@@ -276,7 +278,7 @@ async fn invalid_bulk_item_does_not_block_the_others() {
             (json!({"requests": []}), "invalid-request"),
             (json!({}), "missing-field"),
             (
-                json!({"requests": (0..1001).map(item).collect::<Vec<_>>()}),
+                json!({"requests": (0..1001).map(bulk_item).collect::<Vec<_>>()}),
                 "invalid-request",
             ),
             (json!([]), "wrong-type"),
@@ -286,25 +288,24 @@ async fn invalid_bulk_item_does_not_block_the_others() {
                 kind
             );
         }
-        // The maximum of 1,000 requests is accepted in one call.
-        let full_batch: Vec<Value> = (1000..2000).map(item).collect();
-        let response = client
-            .post("/v1/requests/bulk", &json!({"requests": full_batch}))
-            .await;
+        assert_no_leak(&fixture);
+    })
+    .await;
+}
+
+/// `make test` runs this test alone: an unoptimized build needs up to half of a core to store the
+/// requests before the gateway's deadline.
+#[tokio::test(flavor = "multi_thread")]
+async fn largest_bulk_is_accepted_and_counts_toward_the_rate_limit() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let gateway = fixture.start_gateway(&["--rate=1", "--burst=1500"]).await;
+        let mut client = gateway.client("forms-token");
+        let bulk =
+            |first| json!({"requests": Vec::from_iter((first..first + 1000).map(bulk_item))});
+        let response = client.post("/v1/requests/bulk", &bulk(0)).await;
         assert_eq!(response.body["accepted"], 1000, "{}", response.status);
-        // Further batches exceed the client's rate limit.
-        let extra_batch: Vec<Value> = (3000..4000).map(item).collect();
-        let mut limited = None;
-        for _ in 0..3 {
-            let response = client
-                .post("/v1/requests/bulk", &json!({"requests": extra_batch}))
-                .await;
-            if response.status != 200 {
-                limited = Some(response);
-                break;
-            }
-        }
-        let limited = limited.expect("the rate limit is reached");
+        let limited = client.post("/v1/requests/bulk", &bulk(1000)).await;
         assert_eq!(
             (limited.status, limited.problem_type()),
             (429, "rate-limited")
