@@ -32,6 +32,7 @@ mod scale;
 mod schema;
 mod store_load;
 mod suppression;
+pub mod template;
 mod uncertain_outcomes;
 mod upgrades;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use domicile::api::names::rights::{Role, database, role};
 use domicile::gateway::{self, ListenAddresses};
-use domicile::ledger::{Ledger, migrate, roles};
+use domicile::ledger::Ledger;
 use domicile::requests::workflow_file::{Target, Workflow};
 use domicile::shared::postgres::StoreDatabase;
 use jiff::{Timestamp, ToSpan as _, tz::TimeZone};
@@ -16,8 +16,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::fake_api_server;
-use crate::TEST_PROCESS;
 use crate::gateway_client::{GatewayClient, plain_http_get};
+use crate::ledger::template::start_with_ledger;
 use crate::postgres_server::{PORT, PostgresServer, connect};
 use crate::servers::{TestCa, temp_dir, wait_until};
 
@@ -41,23 +41,13 @@ impl GatewayFixture {
         let settings = "shared_buffers = 16MB\nmax_connections = 60\nfsync = off\n\
             log_min_duration_statement = 0\nlog_parameter_max_length = -1\nlog_parameter_max_length_on_error = -1\n";
         let hba = "local all,replication postgres trust\nhostssl all +domicile_rights all cert\n";
-        let postgres = PostgresServer::start(&TEST_PROCESS, &ca, settings, hba).await;
-        let client = connect(&postgres.superuser_config("postgres"))
-            .await
-            .unwrap();
-        roles::ensure_roles_and_database(&client, WORKFLOW, true)
-            .await
-            .unwrap();
-
+        let postgres = start_with_ledger(WORKFLOW, &ca, settings, hba).await;
         let fixture = Self {
             postgres,
             ca,
             kube: Arc::default(),
             dir: temp_dir(),
         };
-        migrate(&mut fixture.superuser().await, WORKFLOW)
-            .await
-            .unwrap();
         for component in [Role::Gateway, Role::Worker] {
             fixture
                 .ca

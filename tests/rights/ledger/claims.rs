@@ -20,8 +20,7 @@ use crate::with_timeout;
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn concurrent_claims_are_disjoint_and_ordered_by_deadline() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let (_dir, keyring) = test_keyring();
         let gateway = fixture.ledger("w", Role::Gateway);
         let targets = [target("crm", &[REGION])];
@@ -78,8 +77,7 @@ async fn concurrent_claims_are_disjoint_and_ordered_by_deadline() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn claims_by_deadline_then_receipt_across_region_changes() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let (_dir, keyring) = test_keyring();
         let (gateway, worker) = (
             fixture.ledger("w", Role::Gateway),
@@ -128,8 +126,7 @@ async fn claims_by_deadline_then_receipt_across_region_changes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expired_lease_is_reassigned_and_cannot_finish_step() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let (_dir, keyring) = test_keyring();
         let (gateway, worker) = (
             fixture.ledger("w", Role::Gateway),
@@ -190,8 +187,8 @@ async fn expired_lease_is_reassigned_and_cannot_finish_step() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn claim_lost_in_failover_cannot_finish_step() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        let superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
+        let superuser = fixture.ledger_superuser("w").await;
         let (_dir, keyring) = test_keyring();
         let (gateway, worker) = (
             fixture.ledger("w", Role::Gateway),
@@ -237,8 +234,8 @@ async fn claim_lost_in_failover_cannot_finish_step() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn concurrently_finished_last_steps_close_the_request() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        let superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
+        let superuser = fixture.ledger_superuser("w").await;
         let (_dir, keyring) = test_keyring();
         let (gateway, worker) = (
             fixture.ledger("w", Role::Gateway),
@@ -306,8 +303,8 @@ async fn concurrently_finished_last_steps_close_the_request() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn counts_released_unverified_and_at_risk_steps() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        let superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
+        let superuser = fixture.ledger_superuser("w").await;
         let (_dir, keyring) = test_keyring();
         let (gateway, worker) = (
             fixture.ledger("w", Role::Gateway),
@@ -418,8 +415,8 @@ async fn counts_released_unverified_and_at_risk_steps() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn purges_old_closed_requests_but_keeps_erased_hashes() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        let superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
+        let superuser = fixture.ledger_superuser("w").await;
         let (_dir, keyring) = test_keyring();
         let (gateway, worker) = (
             fixture.ledger("w", Role::Gateway),

@@ -19,8 +19,7 @@ use crate::with_timeout;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unresponsive_hosts_do_not_delay_connecting() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let mut database = fixture.database("w");
         // These hosts accept TCP connections but never respond, like frozen servers. The last host
         // before the primary refuses connections.
@@ -49,8 +48,7 @@ async fn unresponsive_hosts_do_not_delay_connecting() {
 #[ignore = "make soak: waits for the connection timeout twice"]
 async fn rejects_standby_with_timeout_and_recovers_after_promotion() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let superuser = fixture.superuser("postgres").await;
         superuser
             .batch_execute("ALTER SYSTEM SET default_transaction_read_only = on")
@@ -96,8 +94,7 @@ async fn rejects_standby_with_timeout_and_recovers_after_promotion() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replaces_idle_connections_after_server_restart() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let ledger = fixture.ledger("w", Role::Gateway);
         let read_concurrently = async || {
             let reads = (0..8).map(|_| ledger.get_request(Uuid::nil()));
@@ -115,8 +112,7 @@ async fn replaces_idle_connections_after_server_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn uses_renewed_certificate_without_restart() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let name = role("w", Role::Gateway);
         let database = fixture.database("w");
         let dirs = ["other-ca", "no-key"].map(|dir| fixture.path(dir));
@@ -152,8 +148,7 @@ async fn uses_renewed_certificate_without_restart() {
 #[ignore = "make soak: waits for the connection timeout"]
 async fn rejects_server_certificate_for_another_host() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let read = async || {
             fixture
                 .ledger("w", Role::Gateway)
@@ -178,8 +173,7 @@ async fn rejects_server_certificate_for_another_host() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn listener_receives_notifications_after_server_restart() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let listener = fixture.ledger("w", Role::Worker).work_listener();
         let notifier = fixture.ledger("w", Role::Gateway).work_notifier();
         let is_notified = async || {
@@ -228,8 +222,7 @@ async fn listener_receives_notifications_after_server_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn abandons_silent_primary_only_once_it_has_a_successor() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let standby = fixture.start_standby().await;
         let successor = connect(&standby.superuser_config("postgres"))
             .await
@@ -283,8 +276,7 @@ async fn abandons_silent_primary_only_once_it_has_a_successor() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_addresses_of_a_host_hide_neither_the_server_nor_its_error() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let subnet = fixture.address.strip_suffix('1').unwrap();
         let [silent, refusing, server]: [std::net::IpAddr; 3] =
             [101, 99, 1].map(|host| format!("{subnet}{host}").parse().unwrap());

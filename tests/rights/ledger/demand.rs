@@ -349,12 +349,15 @@ async fn counts_recent_arrivals_including_finished_ones() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn free_connections_exclude_sessions_of_other_roles() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[
-            ("max_connections", "30"),
-            ("superuser_reserved_connections", "4"),
-        ])
+        let fixture = PostgresFixture::with_ledger(
+            "w",
+            &[
+                ("max_connections", "30"),
+                ("superuser_reserved_connections", "4"),
+            ],
+        )
         .await;
-        let superuser = fixture.create_ledger("w").await;
+        let superuser = fixture.ledger_superuser("w").await;
         let free_connections = async || query_demand(&fixture).await.connection_capacity.unwrap();
         // Only the superuser's session and the querying session remain.
         wait_until("the setup sessions have closed", async || {

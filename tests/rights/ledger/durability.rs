@@ -18,8 +18,7 @@ use crate::with_timeout;
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn acknowledged_requests_survive_sigkill() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let (_dir, keyring) = test_keyring();
         let gateway = fixture.ledger("w", Role::Gateway);
         let targets = Arc::new([target("crm", &[REGION]), target("cache", &[REGION])]);
@@ -121,8 +120,8 @@ async fn abandoned_submissions_do_not_accumulate_backends() {
 }
 
 async fn submit_without_quorum(abandoned_calls: usize) {
-    let fixture = PostgresFixture::start(MISSING_SYNC_STANDBY).await;
-    let superuser = fixture.create_ledger("w").await;
+    let fixture = PostgresFixture::with_ledger("w", MISSING_SYNC_STANDBY).await;
+    let superuser = fixture.ledger_superuser("w").await;
     let (_dir, keyring) = test_keyring();
     let gateway = fixture.ledger("w", Role::Gateway);
     let targets = Arc::new([target("crm", &[REGION])]);
@@ -194,8 +193,7 @@ async fn submit_without_quorum(abandoned_calls: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn claims_commit_locally_but_results_wait_for_quorum() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let (_dir, keyring) = test_keyring();
         let (gateway, worker) = (
             fixture.ledger("w", Role::Gateway),
@@ -265,8 +263,8 @@ async fn claims_commit_locally_but_results_wait_for_quorum() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn functions_set_their_own_synchronous_commit_level() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        let mut superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
+        let mut superuser = fixture.ledger_superuser("w").await;
         let withdraw = r#"gateway.act('00000000-0000-7000-8000-000000000000', 'ben', '{"act": "withdraw"}')"#;
         for (call, initial, expected) in [
             (withdraw, "off", "on"),

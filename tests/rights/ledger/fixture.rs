@@ -23,6 +23,7 @@ use tokio_postgres::{Client, NoTls};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use uuid::Uuid;
 
+use super::template::start_with_ledger;
 use crate::TEST_PROCESS;
 use crate::clusters;
 use crate::postgres_server::{PORT, PostgresServer, connect};
@@ -72,24 +73,43 @@ impl Drop for Session {
     }
 }
 
+const HBA: &str = "local all,replication postgres trust\nhostnossl all all all reject\n\
+                   hostssl all +domicile_rights all cert\nhostssl all all all scram-sha-256\n";
+
+/// Returns the fixture's default configuration, followed by `settings`.
+fn configuration(settings: &[(&str, &str)]) -> String {
+    let mut conf =
+        "shared_buffers = '64MB'\nmax_wal_size = '1GB'\nlog_min_messages = warning\n".to_owned();
+    // Tests kill processes but not the kernel, so no write is lost without fsync.
+    if !domicile_test_support::bench_run::is_benchmark_run() {
+        conf.push_str("fsync = off\n");
+    }
+    for (name, value) in settings {
+        conf.push_str(&format!("{name} = '{value}'\n"));
+    }
+    conf
+}
+
 impl PostgresFixture {
-    /// Starts a new server. `settings` are appended to the fixture's default configuration.
+    /// Starts a server without a ledger. `settings` override the default configuration.
     pub async fn start(settings: &[(&str, &str)]) -> Self {
         let ca = TestCa::new();
-        let mut conf =
-            "shared_buffers = '64MB'\nmax_wal_size = '1GB'\nlog_min_messages = warning\n"
-                .to_owned();
-        // Tests kill processes but not the kernel, so no write is lost without fsync.
-        if !domicile_test_support::bench_run::is_benchmark_run() {
-            conf.push_str("fsync = off\n");
-        }
-        for (name, value) in settings {
-            conf.push_str(&format!("{name} = '{value}'\n"));
-        }
-        let hba = "local all,replication postgres trust\nhostnossl all all all reject\n\
-                   hostssl all +domicile_rights all cert\nhostssl all all all scram-sha-256\n";
-        let server = PostgresServer::start(&TEST_PROCESS, &ca, &conf, hba).await;
+        let server = PostgresServer::start(&TEST_PROCESS, &ca, &configuration(settings), HBA).await;
         Self { server, ca }
+    }
+
+    /// A faster [`Self::start`] and [`Self::create_ledger`].
+    pub async fn with_ledger(workflow: &str, settings: &[(&str, &str)]) -> Self {
+        let ca = TestCa::new();
+        let server = start_with_ledger(workflow, &ca, &configuration(settings), HBA).await;
+        let fixture = Self { server, ca };
+        fixture.issue_certificates(workflow);
+        fixture
+    }
+
+    /// Connects to a workflow's ledger as the superuser.
+    pub async fn ledger_superuser(&self, workflow: &str) -> Session {
+        self.superuser(&database(workflow)).await
     }
 
     /// Connects as the superuser, with the instance manager's session settings but a longer lock
@@ -188,11 +208,14 @@ impl PostgresFixture {
         roles::ensure_roles_and_database(&postgres, workflow, true)
             .await
             .unwrap();
-        let session = self.superuser(&database(workflow)).await;
+        self.issue_certificates(workflow);
+        self.ledger_superuser(workflow).await
+    }
+
+    fn issue_certificates(&self, workflow: &str) {
         for name in roles::login_roles(workflow) {
             self.ca.write_tls_secret(&self.path(&name), &name);
         }
-        session
     }
 
     /// Returns the connection settings of a workflow's ledger.

@@ -31,8 +31,8 @@ impl LedgerFixture {
 
     /// Creates the ledger of the named workflow.
     pub async fn named(workflow: &str) -> Self {
-        let postgres = PostgresFixture::start(&[]).await;
-        let superuser = postgres.create_ledger(workflow).await;
+        let postgres = PostgresFixture::with_ledger(workflow, &[]).await;
+        let superuser = postgres.ledger_superuser(workflow).await;
         Self::from_parts(postgres, superuser, workflow)
     }
 

@@ -21,8 +21,8 @@ use crate::with_timeout;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closed_request_leaves_only_keyed_hashes_of_the_subject() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        let superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
+        let superuser = fixture.ledger_superuser("w").await;
         let (_dir, keyring) = test_keyring();
         let (gateway, worker) = (
             fixture.ledger("w", Role::Gateway),
@@ -194,8 +194,7 @@ async fn closed_request_leaves_only_keyed_hashes_of_the_subject() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn submission_is_idempotent_before_and_after_closing() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let (_dir, keyring) = test_keyring();
         let (gateway, worker) = (
             fixture.ledger("w", Role::Gateway),
@@ -307,8 +306,7 @@ async fn submission_is_idempotent_before_and_after_closing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn concurrent_duplicate_submissions_create_one_request() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let (_dir, keyring) = test_keyring();
         let gateway = fixture.ledger("w", Role::Gateway);
         let worker = fixture.ledger("w", Role::Worker);
@@ -356,8 +354,8 @@ async fn concurrent_duplicate_submissions_create_one_request() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batch_of_1000_submissions_is_atomic() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        let superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
+        let superuser = fixture.ledger_superuser("w").await;
         let (_dir, keyring) = test_keyring();
         let gateway = fixture.ledger("w", Role::Gateway);
         let targets = [target("crm", &[REGION]), target("cache", &[REGION])];
@@ -394,8 +392,7 @@ async fn batch_of_1000_submissions_is_atomic() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn approves_extends_and_withdraws_requests() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let (_dir, keyring) = test_keyring();
         let (gateway, worker) = (
             fixture.ledger("w", Role::Gateway),
@@ -633,8 +630,7 @@ async fn approves_extends_and_withdraws_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paginates_lists_without_gaps() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let (_dir, keyring) = test_keyring();
         let (gateway, worker) = (
             fixture.ledger("w", Role::Gateway),

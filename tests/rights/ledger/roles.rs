@@ -152,8 +152,7 @@ fn sorted(mut list: Vec<String>) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn role_authenticates_only_with_its_own_certificate() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let gateway = role("w", Role::Gateway);
         let db = database("w");
         assert!(fixture.connect(&db, &gateway, &gateway).await.is_ok());
@@ -180,8 +179,7 @@ async fn role_authenticates_only_with_its_own_certificate() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_worker_role_tracks_function_calls_from_first_session() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let superuser = fixture.superuser("postgres").await;
         let settings = "SELECT rolname::text, rolconfig FROM pg_roles WHERE rolname LIKE 'rights-w-%' AND 'track_functions=all' = ANY (rolconfig)";
         let row = superuser.query_one(settings, &[]).await.unwrap();
@@ -195,8 +193,7 @@ async fn only_worker_role_tracks_function_calls_from_first_session() {
 async fn role_setup_is_idempotent_and_reverts_drift() {
     with_timeout(async {
         // An automatic ANALYZE would consume a transaction ID.
-        let fixture = PostgresFixture::start(&[("autovacuum", "off")]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[("autovacuum", "off")]).await;
         let superuser = fixture.superuser("postgres").await;
         let xid = async || -> i64 {
             let row = superuser
@@ -237,8 +234,7 @@ async fn role_setup_is_idempotent_and_reverts_drift() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn missing_privilege_is_reported_as_sqlstate_only() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
         let rejected = fixture
             .ledger("w", Role::Observer)
             .get_request(uuid::Uuid::nil())

@@ -113,8 +113,8 @@ async fn worker_plans_from_almost_empty_ledger_do_not_scan_backlog() {
                  SELECT gen_random_uuid(), kind, regimes, channel, state, received_at, answer_by, subject, content, epoch, \
                      wrapped_key, ciphertext, names, hashes FROM ledger.request, generate_series(1, 1000) RETURNING *) \
              INSERT INTO ledger.step (request, queue, state, deadline, received_at) SELECT id, 1, 'ready', deadline, received_at FROM added";
-        let fixture = PostgresFixture::start(&[("autovacuum", "off")]).await;
-        let mut superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[("autovacuum", "off")]).await;
+        let mut superuser = fixture.ledger_superuser("w").await;
         seed_requests(&superuser, 0, 0, 1, 0).await;
         superuser.batch_execute("ANALYZE ledger.request, ledger.step, ledger.closed").await.unwrap();
         // PostgreSQL caches a plan after five executions.
@@ -134,8 +134,8 @@ async fn worker_plans_from_almost_empty_ledger_do_not_scan_backlog() {
 async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
     with_timeout(async {
         // An automatic ANALYZE would change the query plans.
-        let fixture = PostgresFixture::start(&[("autovacuum", "off")]).await;
-        let mut superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[("autovacuum", "off")]).await;
+        let mut superuser = fixture.ledger_superuser("w").await;
         seed_requests(&superuser, 20_000, 20_000, 10_000, 50_000).await;
         superuser.batch_execute(SEED_SEARCH_HASHES_SQL).await.unwrap();
         superuser.batch_execute("SELECT worker.track_responses(1, true)").await.unwrap();
@@ -268,8 +268,8 @@ async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
 async fn closing_a_deletion_finds_the_subjects_export_by_index() {
     with_timeout(async {
         let finish_sql = format!("SELECT {FINISH_CALL} FROM worker.claim_steps('crm', 'here', 'erase', 'w', 50, 30, NULL)");
-        let fixture = PostgresFixture::start(&[("autovacuum", "off")]).await;
-        let mut superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[("autovacuum", "off")]).await;
+        let mut superuser = fixture.ledger_superuser("w").await;
         seed_requests(&superuser, 0, 0, 5_000, 0).await;
         superuser.batch_execute(SEED_SEARCH_HASHES_SQL).await.unwrap();
         let add_exports = "UPDATE ledger.request SET kind = 'access' WHERE id > '00000000-0000-7000-8000-000000000800'";
@@ -289,8 +289,8 @@ async fn closing_a_deletion_finds_the_subjects_export_by_index() {
 async fn list_filters_read_only_the_requests_that_can_match() {
     with_timeout(async {
         // An automatic ANALYZE would change the query plans.
-        let fixture = PostgresFixture::start(&[("autovacuum", "off")]).await;
-        let mut superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[("autovacuum", "off")]).await;
+        let mut superuser = fixture.ledger_superuser("w").await;
         seed_requests(&superuser, 0, 0, 20_000, 20_000).await;
         superuser.batch_execute(SEED_SEARCH_HASHES_SQL).await.unwrap();
         let open = |filter| format!("desk.open_page('{{open,ready}}', NULL, 'infinity', '-infinity', gen_random_uuid(), 15, {filter})");
@@ -324,8 +324,8 @@ async fn list_filters_read_only_the_requests_that_can_match() {
 async fn counts_read_only_a_few_contacts_per_epoch() {
     with_timeout(async {
         // An automatic ANALYZE would change the query plans.
-        let fixture = PostgresFixture::start(&[("autovacuum", "off")]).await;
-        let mut superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[("autovacuum", "off")]).await;
+        let mut superuser = fixture.ledger_superuser("w").await;
         // The keys of three days are in use. All contacts of the oldest day have expired.
         let contacts = "INSERT INTO ledger.contact (request, due_at, expires_at, epoch, wrapped_key, ciphertext, encrypted_at) \
              SELECT gen_random_uuid(), now(), now() + (1.5 - n % 3) * interval '1 day', current_date - n % 3, \
@@ -352,8 +352,9 @@ async fn reports_latency_with_a_million_requests() {
         |name: &str, default: u32| std::env::var(name).map_or(default, |v| v.parse().unwrap());
     let closed = env_or("DOMICILE_LEDGER_CLOSED", 1_000_000);
     let open = env_or("DOMICILE_LEDGER_OPEN", 1_000_000);
-    let fixture = PostgresFixture::start(&[("fsync", "off"), ("shared_buffers", "512MB")]).await;
-    let superuser = fixture.create_ledger("w").await;
+    let fixture =
+        PostgresFixture::with_ledger("w", &[("fsync", "off"), ("shared_buffers", "512MB")]).await;
+    let superuser = fixture.ledger_superuser("w").await;
     seed_requests(&superuser, 100_000, 100_000, open - 200_000, closed).await;
     superuser
         .batch_execute(SEED_SEARCH_HASHES_SQL)
@@ -487,8 +488,8 @@ async fn reports_latency_with_a_million_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lookup_by_id_uses_primary_key_when_planned_for_one_request() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        let superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
+        let superuser = fixture.ledger_superuser("w").await;
         seed_requests(&superuser, 0, 0, 1, 0).await;
         let prepare = "ANALYZE ledger.request; SET enable_seqscan = off; SET plan_cache_mode = force_generic_plan; \
             PREPARE lookup (uuid) AS SELECT FROM ledger.request WHERE id = $1 FOR KEY SHARE";

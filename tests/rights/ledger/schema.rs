@@ -54,8 +54,8 @@ async fn concurrent_migrations_create_one_schema() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn accepts_newer_schema_only_if_marked_compatible() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        let mut superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
+        let mut superuser = fixture.ledger_superuser("w").await;
         let newer = SCHEMA_VERSION + 3;
         superuser.batch_execute(&format!(
             "INSERT INTO ledger.schema_version (version, name, compatible_since) VALUES ({newer}, 'later', {SCHEMA_VERSION})"
@@ -121,8 +121,8 @@ async fn missing_ledger_is_a_transient_error() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn constraints_reject_invalid_states() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        let superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
+        let superuser = fixture.ledger_superuser("w").await;
         let (_dir, keyring) = test_keyring();
         let (gateway, worker) = (fixture.ledger("w", Role::Gateway), fixture.ledger("w", Role::Worker));
         let targets = [target("a", &[REGION]), target("b", &[REGION])];
@@ -235,8 +235,8 @@ async fn constraints_reject_invalid_states() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn previous_release_can_use_current_schema() {
     with_timeout(async {
-        let fixture = PostgresFixture::start(&[]).await;
-        let superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
+        let superuser = fixture.ledger_superuser("w").await;
         let sql = "SELECT compatible_since FROM shared.version()";
         let required: i32 = superuser.query_one(sql, &[]).await.unwrap().get(0);
         assert!(
@@ -249,8 +249,8 @@ async fn previous_release_can_use_current_schema() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn schema_file_and_request_kinds_match_a_new_ledger() {
-    let fixture = PostgresFixture::start(&[]).await;
-    let superuser = fixture.create_ledger("w").await;
+    let fixture = PostgresFixture::with_ledger("w", &[]).await;
+    let superuser = fixture.ledger_superuser("w").await;
     let described = superuser.query_one(include_str!("describe_schema.sql"), &[]);
     let schema: String = described.await.unwrap().get(0);
     if schema != include_str!("../../../src/ledger/schema.sql") {

@@ -12,8 +12,8 @@ use crate::with_timeout;
 async fn load_sample_shows_foreground_writers_of_other_databases_and_bounds_backlog() {
     with_timeout(async {
         const WRITE_SQL: &str = "BEGIN; SELECT pg_current_xact_id()";
-        let fixture = PostgresFixture::start(&[]).await;
-        let superuser = fixture.create_ledger("w").await;
+        let fixture = PostgresFixture::with_ledger("w", &[]).await;
+        let superuser = fixture.ledger_superuser("w").await;
         fixture.create_ledger("other").await;
         let worker = fixture.ledger("w", Role::Worker);
         superuser.batch_execute(WRITE_SQL).await.unwrap();
