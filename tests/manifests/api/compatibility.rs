@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
+use std::sync::Mutex;
 
 use anyhow::Context;
 use proptest::strategy::{Strategy, ValueTree};
@@ -167,8 +168,17 @@ fn compare_schemas(path: &str, old: &Value, new: &Value, findings: &mut Vec<Stri
     }
 }
 
-/// Returns whether the `new` pattern matches 500 strings generated from the `old` pattern.
+/// Returns whether the `new` pattern accepts what the `old` one does. Many fields and releases have
+/// the same pair of patterns, so each pair is compared once.
 fn pattern_accepts_all_of(new: &str, old: &str) -> bool {
+    static RESULTS: Mutex<BTreeMap<[String; 2], bool>> = Mutex::new(BTreeMap::new());
+    let mut results = RESULTS.lock().expect("no test panicked with the lock");
+    let result = results.entry([new, old].map(str::to_owned));
+    *result.or_insert_with(|| matches_generated_strings(new, old))
+}
+
+/// Returns whether the `new` pattern matches 500 strings generated from the `old` pattern.
+fn matches_generated_strings(new: &str, old: &str) -> bool {
     // The generator does not support anchors.
     let unanchored = old.strip_prefix('^').and_then(|old| old.strip_suffix('$'));
     let (Some(Ok(strategy)), Ok(new)) = (unanchored.map(string_regex), Regex::new(new)) else {

@@ -4,10 +4,10 @@
 //! <https://github.com/kubernetes/community/blob/main/contributors/devel/sig-architecture/api-conventions.md>
 //! and from kube-api-linter. Each is an entry of [`conventions`], with an example that violates it.
 
-use regex::Regex;
 use serde_json::{Value, json};
 
 use super::crds;
+use super::structural::compiled;
 
 /// A subschema and its position in the CRD.
 pub struct SchemaNode<'a> {
@@ -564,7 +564,7 @@ fn conventions() -> Vec<(&'static str, ConventionCheck, Value)> {
                 let pattern = node.schema["pattern"].as_str()?;
                 let is_valid = pattern.starts_with('^')
                     && pattern.ends_with('$')
-                    && Regex::new(pattern).is_ok();
+                    && compiled(pattern).is_some();
                 (!is_valid).then(|| format!("{pattern} is invalid or not anchored"))
             },
             json!({"type": "string", "maxLength": 4, "pattern": "[a-z]+"}),
@@ -649,7 +649,7 @@ fn conventions() -> Vec<(&'static str, ConventionCheck, Value)> {
         (
             "alternatives have a discriminator, or a reason to have none",
             |node| {
-                let exclusive = Regex::new(r"has\(self\.\w+\) (!=|==) has\(self\.\w+\)").ok()?;
+                let exclusive = compiled(r"has\(self\.\w+\) (!=|==) has\(self\.\w+\)")?;
                 let has_exclusive_rule = node
                     .validation_rules()
                     .any(|rule| rule["rule"].as_str().is_some_and(|r| exclusive.is_match(r)));

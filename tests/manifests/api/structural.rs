@@ -5,8 +5,22 @@
 //! but its features would make Cargo build `serde_json`, and every crate that depends on it, a
 //! second time for the tests.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
 use regex::Regex;
 use serde_json::Value;
+
+/// Compiles each pattern once, because compiling takes much longer than matching. Returns `None`
+/// for an invalid pattern.
+pub fn compiled(pattern: &str) -> Option<Arc<Regex>> {
+    static PATTERNS: Mutex<BTreeMap<String, Option<Arc<Regex>>>> = Mutex::new(BTreeMap::new());
+    let mut patterns = PATTERNS.lock().expect("no test panicked with the lock");
+    let regex = patterns
+        .entry(pattern.to_owned())
+        .or_insert_with(|| Regex::new(pattern).ok().map(Arc::new));
+    regex.clone()
+}
 
 /// Returns every violation of the schema, including unknown fields.
 pub fn validate(schema: &Value, value: &Value) -> Vec<String> {
@@ -47,7 +61,7 @@ fn validate_at(path: &str, schema: &Value, value: &Value, errors: &mut Vec<Strin
         Value::String(text) => {
             check_length("characters", text.chars().count(), "minLength", "maxLength");
             if let Some(pattern) = schema["pattern"].as_str()
-                && !Regex::new(pattern).is_ok_and(|r| r.is_match(text))
+                && !compiled(pattern).is_some_and(|r| r.is_match(text))
             {
                 errors.push(format!("{path}: {text:?} doesn't match {pattern}"));
             }
