@@ -81,7 +81,7 @@ fn objects_of_released_versions_are_preserved() {
         std::fs::write(path, format!("[\n{}\n]\n", lines.join(",\n"))).unwrap();
     }
     // Intentional changes: the binary outgrew its volume, and the init container requests the same
-    // resources as the main container.
+    // resources as the main container, which include the default CPU request.
     let intentional_changes = [
         r#"initContainers/install/resources/requests/cpu: "10m" is "250m""#,
         r#"initContainers/install/resources/requests/memory: "16Mi" is null"#,
@@ -106,11 +106,21 @@ fn objects_of_released_versions_are_preserved() {
             let other = current.iter().find(is_same).unwrap_or(&Value::Null);
             collect_differences(object, other, &format!("{kind}"), &mut differences);
         }
-        // The hash also covers added fields, such as the default CPU request. An upgrade replaces
-        // the pods in any case, because it changes their image.
+        // `pod_template_changes_only_on_purpose` checks the hash.
         differences.retain(|difference| !difference.contains(labels::TEMPLATE_HASH));
         let expected = expected.iter().map(|w| format!("\"Pod\"/spec/{w}"));
         let expected: BTreeSet<String> = expected.collect();
         assert_eq!(differences.into_iter().collect::<BTreeSet<_>>(), expected);
     }
+}
+
+/// The hash also covers added fields, which the comparison with the releases does not see. It differs
+/// from theirs because of the default CPU request.
+#[test]
+fn pod_template_changes_only_on_purpose() {
+    let objects = current_objects();
+    let hashes = objects.iter().filter(|object| object["kind"] == "Pod");
+    let hashes = hashes.map(|pod| pod["metadata"]["annotations"][labels::TEMPLATE_HASH].as_str());
+    let expected = ["0052531095cee025", "127c6b66bbc67e82", "2e1f0fe27063c089"];
+    assert_eq!(BTreeSet::from_iter(hashes), expected.map(Some).into());
 }
