@@ -14,6 +14,7 @@ mod mistakes;
 mod nodes;
 mod operator;
 mod overload;
+mod surge;
 mod traffic;
 mod workers;
 mod workload_identity;
