@@ -1,8 +1,8 @@
-# The privacy request part of the demo, sourced by scripts/demo: one erasure across several systems, one access request, a thousand
+# The privacy request part of the demo, sourced by scripts/demo: one erasure across several systems, one access request, 300
 # erasures during a failover, an opt-out and a legal hold.
 # shellcheck shell=bash disable=SC2154 # The other parts of the demo assign these variables.
 
-people=5000 leaving=1000 letters=100
+people=5000 leaving=300 letters=30
 say
 say "Next: privacy requests. Creating $people customers with orders in PostgreSQL and sessions in Redis. An erasure keeps the orders"
 say "for tax purposes, but clears their identifying columns."
