@@ -31,7 +31,7 @@ check_dependencies() { # CHECK…
 }
 
 unit_tests() {
-  # The other suites also wait for timers, so these CPU-bound tests run at low priority in the idle time.
+  # Component and API tests also wait for timers, so these CPU-bound tests run at low priority in the idle time.
   renice --priority 19 --pid "$BASHPID" >/dev/null
   tests --lib --bins --no-fail-fast
 }
