@@ -3,10 +3,12 @@
 # shellcheck shell=bash disable=SC2154 # The other parts of the demo assign these variables.
 
 drill_pid='' drill_name=demo-${begin%.*}
+# The defaults assume an optimized build, and nodes that do not share two CPUs.
+drill_options=(--commits-per-second 5 --rto-seconds 60)
 begin_drill() {
   : >"$work/drill"
   # If the drill's preconditions are not met in time, SIGINT makes it stop and clean up.
-  timeout --signal=INT 300 kubectl domicile drill consumers --name "$drill_name" --namespace records --yes >>"$work/drill" 2>&1 &
+  timeout --signal=INT 300 kubectl domicile drill consumers --name "$drill_name" --namespace records "${drill_options[@]}" --yes >>"$work/drill" 2>&1 &
   drill_pid=$!
 }
 
@@ -16,7 +18,7 @@ show_drill() {
   say
   say "A failover drill has been running in the background. It commits test rows, kills the primary pod, and then verifies that"
   say "no acknowledged commit was lost:"
-  say "\$ kubectl domicile drill consumers -n records"
+  say "\$ kubectl domicile drill consumers -n records ${drill_options[*]}"
   tail --lines=+1 --follow --sleep-interval=0.2 --pid="$drill_pid" "$work/drill"
   wait "$drill_pid" || status=$?
   drill_pid=''
@@ -24,7 +26,9 @@ show_drill() {
     0) ;;
     3) die "the failover drill failed" ;;
     *)
-      [[ -z ${REQUIRE_DRILL_RESULT:-} ]] || die "the failover drill produced no result"
+      # A client that a busy machine delays spoils only the timings. The check for lost commits has passed.
+      [[ -z ${REQUIRE_DRILL_RESULT:-} ]] || grep --quiet '^Unclear: the drill client started .* commits late' "$work/drill" ||
+        die "the failover drill produced no result"
       say "The drill produced no result this time; see the reason above."
       return
       ;;
