@@ -53,7 +53,7 @@ verify_mailbox() { # QUERY
 
 # Submits one of the desk's forms for the request, and prints the resulting page.
 act() { look "${link%/open/*}/requests/$request/$1" --header 'Sec-Fetch-Site: same-origin' "${@:2}"; }
-version_in() { grep -om 1 'name="seen" value="[^"]*' | sed -n '1s/.*"//p'; }
+version_in() { grep -o 'name="seen" value="[^"]*' | sed -n '1s/.*"//p'; }
 
 show_portal() {
   # Each run uses another customer, because an address gets only three codes an hour.
